@@ -166,7 +166,7 @@ async fn live(world: World, tiered: bool, week: Arc<Mutex<Week>>) {
 async fn exercise_tier(world: &World, client: &Client, hour: u64, put: u64) -> Vec<String> {
     // Nothing is uploaded under the last retention, so the newest object is then the only copy.
     if hour % 6 == 1 && hour < RETENTIONS[3].0 {
-        if let Some(newest) = world.bucket.objects().keys().rfind(|key| !key.ends_with("marker")) {
+        if let Some(newest) = world.bucket.objects().keys().rfind(|key| crate::checkers::bucket::is_in_a_group(key)) {
             world.bucket.set(newest, None);
         }
         task::spawn(trouble_bucket(world.bucket.clone(), hour, Duration::from_millis(HOUR_MS * 3 / 4)));

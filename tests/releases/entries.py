@@ -36,6 +36,7 @@ STORED_BY = {
     "core/raft/src/index/keys.rs 3": "put clicks",
     "core/raft/src/replication/membership.rs 1": "put bulk",
     "core/raft/src/replication/snapshot.rs 1": "put bulk",
+    "node/src/tier/claim.rs 1": "put tiered",
     "node/src/tier/format.rs 1": "put tiered",
     "pipeline/schema/src/declaration.rs 1": "schema set packed",
     "pipeline/spec/src/dashboard.rs 1": "dashboard import house",
@@ -76,6 +77,7 @@ MOVED_FOLDERS = {
 }
 
 FORMATS_LEFT_OUT = {
+    "admin/backup/src/store.rs 4": "it needs a lost object; the file's tests have its text",
     "client/src/consumer/checkpoint.rs 1": "only a Rust program makes one; the file's tests have its text",
     "core/stream/src/iterator.rs 1": "a token that expires within minutes",
     "core/stream/src/tier/manifest.rs 1": "the first one takes a GB of records; core/stream/golden/ has its bytes",
@@ -99,4 +101,6 @@ COMMANDS_LEFT_OUT = {
     "node remove": "it needs several nodes",
     "node stop": "it needs several nodes",
     "source replay": "it always refuses",
+    "storage purge": "it needs a former cluster",
+    "storage repair": "it needs the paths of a bucket and a backup",
 }

@@ -114,6 +114,8 @@ put bulk --file bulk --key bulk
 11 cluster move-state --from-group 1 --to-group 2 --percent 50
 12 stream update tiered --local-retention 1d
 12 put tiered local --key user-1
+17 storage off
+17 storage on
 put clicks --file lines --key-field user
 6 backup create backup
 """
@@ -259,6 +261,7 @@ cluster transfer-leader --group 1 --to 1
 12 stream describe tiered
 12 cluster storage
 12 cluster check-bucket --deep
+17 storage accept-loss tiered
 13 schema infer moved
 13 schema set moved 'user string'
 13 schema delete moved

@@ -31,7 +31,7 @@ use braid_node::restore::RestoreError;
 pub use cluster_id::{choose_backup, names_a_backup};
 pub use create::{Created, create};
 pub use objects::{BucketCheck, LostObject, check_bucket};
-pub use repair::{Damage, Repaired, repair};
+pub use repair::{Damage, Repaired, repair, withdraw_losses};
 pub use restore::{Restored, restore};
 pub use salvage::{Prefer, Reach, Salvaged, SalvagedGroup, SalvagedShard, salvage};
 pub use store::{Backup, Store};

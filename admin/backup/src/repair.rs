@@ -112,6 +112,18 @@ impl<'a> Damage<'a> {
     }
 }
 
+/// Makes readers try all of a stream's objects again. Returns the number of accepted losses that it had.
+pub async fn withdraw_losses(client: &Client, stream: &str) -> Result<u64, BackupError> {
+    let mut count = 0;
+    for Holding { objects, stream, .. } in holdings(client, Some(stream)).await? {
+        for loss in objects.tier().await?.losses(stream).as_slice() {
+            client.withdraw_loss(objects.group, stream.0, loss.first.0..=loss.last.0).await?;
+            count += 1;
+        }
+    }
+    Ok(count)
+}
+
 fn ids(run: &[Inspected]) -> RangeInclusive<u64> {
     run[0].ids.start().0..=run[run.len() - 1].ids.end().0
 }

@@ -248,8 +248,8 @@ pub struct ShardRecords {
     pub records: Vec<Record>,
     /// The age of the newest of these records when the node answered. Zero at the tip.
     pub behind_latest: Duration,
-    /// Number of records before these that were trimmed before they could be read. Unknown, and not counted, if a shard was
-    /// forgotten as a whole, or trimmed before its reading began.
+    /// Number of records before these that were trimmed before they could be read, or whose loss an operator has accepted.
+    /// Unknown, and not counted, if a shard was forgotten as a whole, or trimmed before its reading began.
     pub missed: u64,
     /// The shard is closed and read to its end. Its children follow.
     pub end_of_shard: bool,

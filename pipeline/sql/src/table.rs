@@ -160,7 +160,7 @@ impl Table {
                 warn("renamed", tally, Some(name), problem);
             }
         }
-        let problem = format!("retention removed {} of the records before they were read", self.expired);
+        let problem = format!("{} of the records expired or were lost before they were read", self.expired);
         warn("expired", Tally { records: self.expired, example: None }, None, problem);
         Report { stream: self.stream.clone(), records, warnings }
     }

@@ -71,7 +71,7 @@ async def read_range(
     """Yields the range's records. `name` is that of the `ShardReader`."""
 
     def report_loss(count: int) -> None:
-        message = f"retention removed {count} unread records from {wanted.shard_id} of stream {stream}"
+        message = f"retention or a lost object removed {count} unread records from {wanted.shard_id} of stream {stream}"
         if fail_on_data_loss:
             raise DataLossError(message)
         log.warning("%s", message)

@@ -42,7 +42,7 @@ def test_a_loss_is_reported(spark, tmp_path):
 
         for stream, checkpoint in zip(streams, checkpoints):
             write(stream, range(15, 20))
-            with pytest.raises(StreamingQueryException, match="DataLossError: retention removed"):
+            with pytest.raises(StreamingQueryException, match="DataLossError: retention .*removed"):
                 run_query(spark, cluster, stream, tmp_path)
             assert run_query(spark, cluster, stream, tmp_path, failOnDataLoss=False) == [*range(10), *range(15, 20)]
             with stream.reader(checkpoint) as reader, stream.group("billing") as member:

@@ -14,10 +14,16 @@ use super::Violation;
 pub const NAME: &str = "bucket";
 pub const PROMISE: &str = "at rest, the object store holds exactly the committed objects";
 
+/// Whether this is the key of an object or a manifest, and not that of the marker or the claim.
+pub fn is_in_a_group(key: &str) -> bool {
+    !key.ends_with("/marker") && !key.ends_with("/claim")
+}
+
 /// `groups`: the states of all data groups.
 pub fn check(cluster: ClusterId, groups: &[Group], mut bucket: BTreeMap<String, Bytes>) -> Vec<Violation> {
     let mut wrong = Vec::new();
     bucket.remove(&format!("{cluster}/marker"));
+    bucket.remove(&format!("{cluster}/claim"));
     for group in groups {
         wrong.extend(check_rows(group).err().map(|what| format!("group {}: {what}", group.id())));
         for &(stream, id) in group.tier().manifests.unfolded.keys() {

@@ -6,6 +6,7 @@ use braid_env::bucket::sim::{Faults, SimBucket};
 use braid_env::time;
 use bytes::Bytes;
 
+use crate::checkers::bucket::is_in_a_group;
 use crate::rng::Rng;
 
 /// Returns when the store has healed, and all delayed requests have taken effect.
@@ -71,6 +72,6 @@ pub fn add_strangers(bucket: &SimBucket, key: &str) -> Vec<String> {
 }
 
 fn any_object(bucket: &SimBucket, rng: &mut Rng) -> Option<(String, Bytes)> {
-    let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| !key.ends_with("/marker")));
+    let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| is_in_a_group(key)));
     rng.pick(&objects).cloned()
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use braid_env::bucket::sim::SimBucket;
 use braid_env::time;
+use braid_stream::Level;
+use braid_stream::tier::Object;
 use braid_stream::tier::manifest::Listing;
 
 use super::aftermath::{Checked, require, require_none};
@@ -13,7 +15,7 @@ use crate::checkers::cleanup::Chores;
 use crate::director::bucket::{add_orphan, add_strangers, spoil_object};
 use crate::inspect;
 use crate::rng::Rng;
-use crate::workload::{self, Chore};
+use crate::workload::{self, Chore, Found};
 
 /// A sweep follows the last one after 60 periods of the trim, and its steps take some more.
 const SWEEP_PERIODS: u64 = 200;
@@ -59,7 +61,7 @@ impl Run {
 
     pub(super) async fn count_objects(&self) {
         let mut objects = self.world.bucket.objects();
-        objects.retain(|key, content| !key.ends_with("/marker") && Listing::decode(content).is_err());
+        objects.retain(|key, content| bucket::is_in_a_group(key) && Listing::decode(content).is_err());
         let bytes = objects.values().map(|content| content.len() as u64).sum();
         self.do_chore(Chore::CountObjects { objects: objects.len() as u64, bytes }).await;
     }
@@ -71,10 +73,15 @@ impl Run {
         let object = inspect::find_object(&self.world, &self.director.alive(), &key);
         self.cycle_power().await?;
         let loss = workload::Loss { key: key.clone(), object, seed: rng.u64() };
+        let before = expected.clone();
         let read = |recorder, answering| async move {
             workload::read_despite_loss(&recorder, &answering, LIVENESS, &loss, &expected).await
         };
         self.as_client(read).await;
+        let accepted = object.filter(|_| self.level() >= Level::OPERATIONS && rng.chance(600));
+        if let Some(object) = accepted {
+            self.accept_loss(object, &before).await?;
+        }
         if rng.chance(400) {
             return Ok(());
         }
@@ -84,7 +91,22 @@ impl Run {
             self.await_two_rounds().await;
         }
         self.world.bucket.set(&key, Some(content));
+        if accepted.is_some() {
+            self.do_chore(Chore::WithdrawLosses).await;
+            let is_whole = self.read_all().await.is_none_or(|after| after == before);
+            require(is_whole, bucket::NAME, format!("records are missing although {key} is back"))?;
+        }
         require_none(inspect::bucket(&self.world, &self.director.alive()).await)
+    }
+
+    /// After a restart, readers get all records that arrived outside the object's time, and no others than `before`.
+    async fn accept_loss(&self, object: Object, before: &[Found]) -> Checked {
+        self.do_chore(Chore::AcceptLosses).await;
+        self.cycle_power().await?;
+        let Some(after) = self.read_all().await else { return Ok(()) };
+        let is_kept = |found: &&Found| !found.may_be_in(&object) || after.contains(found);
+        let is_right = before.iter().filter(is_kept).eq(&after);
+        require(is_right, bucket::NAME, format!("the accepted loss of object {} has hit other records", object.id.0))
     }
 
     /// The nodes start with an empty object store, as if its disk were not mounted. They write nothing there, and count nothing as lost.

@@ -171,7 +171,7 @@ impl Run {
         Ok(())
     }
 
-    fn level(&self) -> Level {
+    pub(super) fn level(&self) -> Level {
         inspect::level(&self.world, &self.director.alive())
     }
 

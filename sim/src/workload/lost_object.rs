@@ -27,6 +27,13 @@ pub struct Found {
     record: Record,
 }
 
+impl Found {
+    /// Whether it arrived within the object's time.
+    pub fn may_be_in(&self, object: &Object) -> bool {
+        (from_unix_ms(object.first_ms)..=from_unix_ms(object.last_ms)).contains(&self.record.arrival)
+    }
+}
+
 /// An object or manifest that the object store has lost.
 pub struct Loss {
     pub key: String,
@@ -59,8 +66,7 @@ pub async fn read_despite_loss(
 /// Records that arrived before or after those of the lost object are still found by their numbers.
 async fn read_beside(client: &Client, loss: &Loss, expected: &[Found]) -> Result<(), Failure> {
     let Some(object) = loss.object else { return Ok(()) };
-    let lost = from_unix_ms(object.first_ms)..=from_unix_ms(object.last_ms);
-    let others = Vec::from_iter(expected.iter().filter(|found| !lost.contains(&found.record.arrival)));
+    let others = Vec::from_iter(expected.iter().filter(|found| !found.may_be_in(&object)));
     let mut dice = Dice::of(loss.seed);
     for _ in 0..SEEKS.min(others.len()) {
         let Found { stream, shard, record } = dice.one_of(&others);

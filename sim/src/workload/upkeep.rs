@@ -47,6 +47,9 @@ pub enum Chore {
     NoticeOutage,
     /// Waits until the operator is told that uploads work again.
     NoticeRecovery,
+    /// Gives up the unreadable objects of all streams.
+    AcceptLosses,
+    WithdrawLosses,
     /// This and the following are the trials of `trials.rs`, most of them with a stream's name.
     Put(String),
     Interleave,
@@ -131,6 +134,16 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
             let findings = client.verify_replicas(*group, ATTEMPT / 2).await?.findings;
             if let Some(finding) = findings.iter().find(|finding| finding.fault != ReplicaFault::Repaired) {
                 return Err(format!("{finding:?}").into());
+            }
+        }
+        Chore::AcceptLosses => {
+            for stream in client.list_streams().await? {
+                braid_backup::Damage::find(&client, &stream.name, true).await?.accept().await?;
+            }
+        }
+        Chore::WithdrawLosses => {
+            for stream in client.list_streams().await? {
+                braid_backup::withdraw_losses(&client, &stream.name).await?;
             }
         }
         Chore::CountObjects { objects, bytes } => {

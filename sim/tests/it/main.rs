@@ -3,12 +3,14 @@
 mod failover;
 mod founding;
 mod healing;
+mod lost_objects;
 mod machine;
 mod replicating;
 mod runs;
 mod slow_disks;
 mod spare;
 mod stage;
+mod tenancy;
 mod tiers;
 mod verify;
 

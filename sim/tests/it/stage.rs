@@ -9,6 +9,7 @@ use braid_client::{
 use braid_env::disk::sim::Survive;
 use braid_env::time;
 use braid_node::config::NodeConfig;
+use braid_sim::checkers::bucket::is_in_a_group;
 use braid_sim::inspect;
 use braid_sim::rng::Rng;
 use braid_sim::scene::{Scene, connect};
@@ -94,7 +95,7 @@ impl Stage {
     }
 
     pub fn objects(&self) -> Vec<(String, bytes::Bytes)> {
-        self.world.bucket.objects().into_iter().filter(|(key, _)| !key.ends_with("marker")).collect()
+        self.world.bucket.objects().into_iter().filter(|(key, _)| is_in_a_group(key)).collect()
     }
 
     pub async fn restart(&self) {

@@ -138,7 +138,7 @@ impl Case {
         };
         let stream = &self.stream;
         let impact = match lost_in {
-            _ if lost > 0 => format!("Retention has removed {} before delivery.", counted(lost, "record")),
+            _ if lost > 0 => format!("{} expired, or were lost, before delivery.", counted(lost, "record")),
             Some(left) => {
                 let (records, left) = (counted(records, "record"), age_text(left));
                 format!("Stream {stream} holds {records} for it. Retention removes the first in {left}.")
@@ -200,7 +200,7 @@ impl Case {
         let expired = (self.expired > 0).then(|| Finding {
             urgency: Urgency::Note,
             summary: format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
-            impact: "They expired before a worker could deliver them.".into(),
+            impact: "They expired, or were lost, before a worker could deliver them.".into(),
             steps: vec![Step::manual(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
         });
         failed.into_iter().chain(expired)

@@ -122,7 +122,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             });
             let created = created.await?;
             bar.finish_and_clear();
-            let is_recorded = record(&client, &created.backup, began, format).await;
+            let is_good = created.lost.iter().all(|lost| lost.is_accepted);
+            let is_recorded = is_good && record(&client, &created.backup, began, format).await;
             let (name, all, copied) = (created.backup.name(), created.backup.bytes(), created.copied_bytes);
             match format {
                 Format::Json => print_json(

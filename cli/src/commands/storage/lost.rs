@@ -41,18 +41,21 @@ pub struct Repair {
 /// Give up a stream's unreadable objects, so that its readers go on after them
 ///
 /// Readers skip those records, and Braid's clients report how many they have missed. Nothing is
-/// deleted: `braid storage repair` undoes this once the objects are back.
+/// deleted: once the objects are back, `braid storage repair` or --undo ends the skipping.
 ///
 /// Example:
 ///   braid storage accept-loss orders
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct AcceptLoss {
-    /// The stream's name, as `braid storage check` prints it
+    /// The stream's name, as `braid cluster check-bucket` prints it
     stream: String,
     /// Download and verify all bytes. Without it, an object with an intact index counts as intact
     #[arg(long)]
     deep: bool,
+    /// Make readers try all of the stream's objects again
+    #[arg(long, conflicts_with = "deep")]
+    undo: bool,
     /// Don't ask
     #[arg(long, short)]
     yes: bool,
@@ -100,6 +103,11 @@ pub async fn repair(args: Repair, endpoints: &Endpoints, format: Format) -> Resu
 
 pub async fn accept(args: AcceptLoss, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let client = endpoints.connect().await?;
+    if args.undo {
+        let runs = braid_backup::withdraw_losses(&client, &args.stream).await?;
+        let text = format!("Readers of {} skip no object. Withdrew {}.", args.stream, counted(runs, "gap"));
+        return Ok(print_result(format, &text, json!({ "stream": args.stream, "withdrawn": runs }))?);
+    }
     let damage = waiting("reading the objects".to_owned(), Damage::find(&client, &args.stream, args.deep)).await?;
     let result = json!({ "stream": args.stream, "accepted": lost_json(&damage.lost) });
     if damage.lost.is_empty() {

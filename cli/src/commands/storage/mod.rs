@@ -21,14 +21,6 @@ use crate::units::time::age_text;
 /// Repair tiered storage, turn it off, and remove a former cluster's objects
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Show where each stream's records are; the same as `braid cluster storage`
-    Status,
-    /// Look for lost objects; the same as `braid cluster check-bucket`
-    Check {
-        /// Download and verify all bytes, not only each object's index
-        #[arg(long)]
-        deep: bool,
-    },
     Repair(Box<lost::Repair>),
     AcceptLoss(lost::AcceptLoss),
     /// Stop moving records to the object store
@@ -44,8 +36,6 @@ pub enum Command {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Status => status(&endpoints.connect().await?, format).await,
-        Command::Check { deep } => check_bucket(&endpoints.connect().await?, deep, format).await,
         Command::Repair(args) => lost::repair(*args, endpoints, format).await,
         Command::AcceptLoss(args) => lost::accept(args, endpoints, format).await,
         Command::Off => switch(&endpoints.connect().await?, false, format).await,

@@ -123,6 +123,7 @@ async fn backups_and_salvages_have_the_objects_that_manifests_list() {
     let key = manifest.strip_prefix(&bucket).unwrap().to_str().unwrap();
     assert_eq!(old.braid(&["cluster", "check-bucket"]).unwrap_err().1, 1);
     assert!(old.braid(&["backup", "create", &path("other")]).unwrap_err().0.contains(key));
+    assert_eq!(braid(&["backup", "verify", &path("other")]).unwrap()["streams_with_lost_objects"][0], "s");
     old.braid(&["backup", "create", &path("backup"), "--keep", "1"]).expect("the earlier backup has the manifest");
     braid(&["backup", "verify", &path("backup")]).unwrap();
     OneNode::start(root, "restored", Some(&path("backup"))).await.assert_has(&texts).await;

@@ -1,6 +1,7 @@
 //! The commands for tiered storage, and backups and salvages of it, in a directory and in SeaweedFS.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use braid_jepsen::cluster::{BOUND, Cluster};
@@ -123,7 +124,7 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     let key = first.strip_prefix(&bucket).unwrap().to_str().unwrap();
     assert_eq!(json(&old, "cluster check-bucket", 0)["objects"], 2);
     assert_eq!(json(&old, "cluster check-bucket --deep", 1)["lost"][0]["key"], key);
-    assert!(run(&old, &["backup", "create", &file(&old, "backup")], 4).contains(key));
+    assert!(run(&old, &["backup", "create", &file(&old, "backup")], 1).contains("were new"));
 
     assert!(run(&old, &["get", "s"], 1).contains("Corrupt data") && diagnose().contains(key));
 
@@ -141,4 +142,48 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     let clusters = bucket.read_dir().unwrap().count();
     assert!(braid(&["restore", &file(&old, "salvaged-0"), "--config", &file(&old, "node-1.toml")]).is_err());
     assert_eq!(bucket.read_dir().unwrap().count(), clusters, "a refused restore leaves no marker");
+}
+
+/// The files of all objects in a bucket, oldest first.
+fn object_files(folder: &Path) -> Vec<PathBuf> {
+    let paths = folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let mut files = Vec::from_iter(paths.flat_map(|path| if path.is_dir() { object_files(&path) } else { vec![path] }));
+    files.retain(|file| !file.ends_with("marker") && !file.to_string_lossy().contains("claim"));
+    files.sort();
+    files
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_objects_are_repaired_or_given_up_and_a_former_clusters_are_purged() {
+    let bucket = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", bucket.path().display());
+    let settings = format!("{SETTINGS}\nobject_store = {url:?}\ntrim_every_ms = 1000");
+    let mut old = start(&settings).await;
+    let (backup, config) = (file(&old, "backup"), file(&old, "node-1.toml"));
+    put_and_evict(&old, &["first"]).await;
+    put_and_evict(&old, &["in the backup"]).await;
+    json(&old, &format!("backup create {backup}"), 0);
+    put_and_evict(&old, &["in no backup"]).await;
+    put_and_evict(&old, &["last"]).await;
+    object_files(bucket.path())[1..3].iter().for_each(|file| fs::remove_file(file).unwrap());
+
+    let incomplete = old.braid(&["backup", "create", &backup]).output().unwrap();
+    assert!(String::from_utf8_lossy(&incomplete.stderr).contains("lacks records of stream s"), "{incomplete:?}");
+    let repair = json(&old, &format!("storage repair {backup} --config {config}"), 1);
+    assert_eq!([&repair["repaired"], &repair["lost"]].map(|list| list.as_array().unwrap().len()), [1, 1]);
+    assert!(run(&old, &["storage", "accept-loss", "s"], 2).contains("--yes"));
+    assert_eq!(json(&old, "storage accept-loss s --yes", 0)["accepted"][0]["key"], repair["lost"][0]["key"]);
+    assert_eq!(texts(&old).await, ["first", "in the backup", "last"]);
+    assert_eq!(json(&old, "cluster check-bucket", 0)["lost"][0]["accepted"], true);
+    assert_eq!(json(&old, &format!("backup create {backup}"), 0)["recorded"], true);
+    assert_eq!(braid(&["backup", "verify", &backup]).unwrap()["streams_with_lost_objects"][0], "s");
+
+    let id = json(&old, "cluster status", 0)["cluster_id"].as_str().unwrap().to_owned();
+    let purge = || braid(&["storage", "purge", &id, "--object-store", &url, "--yes"]);
+    assert!(purge().unwrap_err().0.contains("is running"));
+    old.kill(0);
+    let new = restore(&backup, &settings).await;
+    assert_eq!(purge().unwrap()["deleted"], 3);
+    assert!(object_files(&bucket.path().join(&id)).is_empty());
+    assert_eq!(texts(&new).await, ["first", "in the backup", "last"]);
 }

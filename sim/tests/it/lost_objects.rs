@@ -1,0 +1,115 @@
+//! One bad object harms one stream, and only until an operator has decided about it.
+
+use braid_backup::{Damage, withdraw_losses};
+use braid_client::{ConsumerOptions, Position, PutRecord, StreamSettings};
+use braid_env::time;
+use braid_stream::tier::manifest::Listing;
+
+use crate::stage::{RECORD_BYTES, SECOND, Stage, play, record};
+
+/// Reads the stream's `count` records. Returns the numbers of those that it did not get, and how many it was told that it missed.
+async fn gaps(stage: &Stage, count: u64, subscribe: bool) -> (Vec<u64>, u64) {
+    let mut options = ConsumerOptions::default().until_tip(true);
+    (options.start, options.subscribe) = (Position::TrimHorizon, subscribe);
+    let mut consumer = stage.client.consumer("s", options).await.unwrap();
+    let (mut found, mut missed) = (Vec::new(), 0);
+    while let Some(batch) = consumer.next().await {
+        let batch = batch.unwrap();
+        missed += batch.missed;
+        found.extend(batch.records.iter().map(|record| record.data.to_vec()));
+    }
+    let (present, absent): (Vec<u64>, Vec<u64>) = (0..count).partition(|number| found.contains(&record(*number)));
+    assert!(found.into_iter().eq(present.into_iter().map(record)), "records are repeated, or out of order");
+    (absent, missed)
+}
+
+async fn accept(stage: &Stage) -> usize {
+    let damage = Damage::find(&stage.client, "s", true).await.unwrap();
+    damage.accept().await.unwrap();
+    damage.lost.len()
+}
+
+#[test]
+fn readers_skip_an_accepted_loss_and_are_told_its_size() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..40).await;
+            stage.evicted().await;
+            let (key, bytes) = stage.objects().remove(1);
+            let has = |number: &u64| {
+                let start = &record(*number)[..16];
+                bytes.windows(16).any(|part| part == start)
+            };
+            let inside = Vec::from_iter((0..40).filter(has));
+            let mut flipped = bytes.to_vec();
+            flipped[bytes.len() / 2] ^= 1;
+            for content in [None, Some(flipped.into())] {
+                stage.world.bucket.set(&key, content);
+                assert_eq!([accept(&stage).await, accept(&stage).await], [1, 0]);
+                stage.restart().await;
+                for subscribe in [false, true] {
+                    assert_eq!(gaps(&stage, 40, subscribe).await, (inside.clone(), inside.len() as u64));
+                }
+                assert!(stage.client.storage().await.unwrap().group_errors.is_empty());
+
+                stage.world.bucket.set(&key, Some(bytes.clone()));
+                assert_eq!(withdraw_losses(&stage.client, "s").await.unwrap(), 1);
+                stage.assert_reads(Position::TrimHorizon, 0..40).await;
+            }
+        },
+    );
+}
+
+#[test]
+fn an_accepted_manifest_loses_only_what_it_lists_and_expires() {
+    play(
+        |config| config.segment_bytes = 2 * RECORD_BYTES,
+        async |stage| {
+            let manifests = || stage.objects().into_iter().filter(|(_, bytes)| Listing::decode(bytes).is_ok());
+            stage.put(0..140).await;
+            stage.evicted().await;
+            stage.until(|_| manifests().count() >= 3).await;
+            stage.world.bucket.set(&manifests().nth(1).unwrap().0, None);
+            stage.restart().await;
+            assert_eq!(accept(&stage).await, 1);
+            let (absent, missed) = gaps(&stage, 140, false).await;
+            assert!(absent[0] > 0 && absent.iter().copied().eq(absent[0]..absent[0] + missed), "{missed}: {absent:?}");
+
+            stage.client.update_stream("s", StreamSettings::of_retention(10 * SECOND)).await.unwrap();
+            while !stage.objects().is_empty() {
+                time::sleep(SECOND).await;
+            }
+        },
+    );
+}
+
+#[test]
+fn an_archived_object_is_named_and_delays_no_deletion() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..10).await;
+            stage.evicted().await;
+            let own = stage.objects();
+            let key = &own[0].0;
+            stage.world.bucket.archive(key);
+            // There are more shards than Raft groups.
+            stage.client.create_and_wait_active("other", 16, StreamSettings::default()).await.unwrap();
+            let records = (0..200).map(|number| PutRecord::new(number.to_string(), "x")).collect();
+            stage.client.append("other", records, None).await.unwrap();
+            let folder = key.rsplit_once('/').unwrap().0;
+            let is_beside = |object: &(String, _)| object.0.starts_with(folder) && !own.contains(object);
+            stage.until(|_| stage.objects().iter().any(is_beside)).await;
+            stage.restart().await;
+            let error = stage.read(Position::TrimHorizon, false).await.map(drop).unwrap_err().to_string();
+            assert!(error.contains(key) && error.contains("archived"), "{error}");
+
+            stage.client.update_stream("s", StreamSettings::of_retention(10 * SECOND)).await.unwrap();
+            stage.client.delete_stream("other").await.unwrap();
+            while !stage.objects().is_empty() {
+                time::sleep(SECOND).await;
+            }
+        },
+    );
+}
