@@ -479,3 +479,21 @@ fn sha256(bytes: &[u8]) -> String {
 pub fn in_file(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |error| BackupError::Io { path: path.to_owned(), error }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_with_lost_objects_has_golden_text() {
+        let catalog = Part { name: "c".into(), bytes: 1, sha256: "00".into() };
+        let group = GroupCopy { lost: BTreeSet::from([7]), ..GroupCopy::new(1) };
+        let backup = Backup::new("ab".into(), 5, catalog, vec![group]);
+        let golden = concat!(
+            r#"{"format":4,"cluster":"ab","taken_ms":5,"catalog":{"name":"c","bytes":1,"sha256":"00"},"#,
+            r#""groups":[{"group":1,"start":null,"logs":[],"lost":[7]}]}"#
+        );
+        assert_eq!(listed(&backup), golden.as_bytes());
+        assert_eq!(serde_json::from_str::<Backup>(golden).unwrap(), backup);
+    }
+}

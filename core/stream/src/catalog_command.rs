@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
 use crate::catalog::{
-    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, ProcedureStep, Quota, ResourceChange, SafeguardChange,
-    Settings, ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
+    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, ProcedureStep, Quota, ResourceChange,
+    SafeguardChange, Settings, ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};

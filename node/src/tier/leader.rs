@@ -88,6 +88,7 @@ impl Tiering {
             cache: Cache::new(PROBE_CACHE_BYTES),
             hints: Hints::default(),
             transfers: self.transfers.clone(),
+            probation: Probation::begin(),
             progress: Mutex::default(),
             ..*self
         })

@@ -111,6 +111,20 @@ pub(super) async fn check_outage(client: &Client) -> Result<(), Failure> {
     }
 }
 
+pub(super) async fn accept(client: &Client) -> Result<(), Failure> {
+    for stream in client.list_streams().await? {
+        braid_backup::Damage::find(client, &stream.name, true).await?.accept().await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn withdraw(client: &Client) -> Result<(), Failure> {
+    for stream in client.list_streams().await? {
+        braid_backup::withdraw_losses(client, &stream.name).await?;
+    }
+    Ok(())
+}
+
 async fn read_streams(client: &Client) -> Result<Vec<Found>, Error> {
     let mut found = Vec::new();
     for stream in client.list_streams().await? {

@@ -136,16 +136,8 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
                 return Err(format!("{finding:?}").into());
             }
         }
-        Chore::AcceptLosses => {
-            for stream in client.list_streams().await? {
-                braid_backup::Damage::find(&client, &stream.name, true).await?.accept().await?;
-            }
-        }
-        Chore::WithdrawLosses => {
-            for stream in client.list_streams().await? {
-                braid_backup::withdraw_losses(&client, &stream.name).await?;
-            }
-        }
+        Chore::AcceptLosses => lost_object::accept(&client).await?,
+        Chore::WithdrawLosses => lost_object::withdraw(&client).await?,
         Chore::CountObjects { objects, bytes } => {
             let streams = client.storage().await?.streams;
             let counted: u64 = streams.iter().map(|stream| stream.objects).sum();

@@ -223,7 +223,10 @@ fn recover_records(stream: Option<&str>) -> Vec<Step> {
     };
     vec![
         Step::run("Find all lost objects:", "braid cluster check-bucket --deep"),
-        Step::run("Put them back from a backup. This deletes nothing:", "braid storage repair BACKUP_DIR --config NODE_CONFIG"),
+        Step::run(
+            "Put them back from a backup. This deletes nothing:",
+            "braid storage repair BACKUP_DIR --config NODE_CONFIG",
+        ),
         Step::run(
             "If no backup has them, let readers go on after the gap. This gives up these records for good:",
             format!("braid storage accept-loss {stream}"),

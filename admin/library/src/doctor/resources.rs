@@ -67,7 +67,11 @@ async fn list(client: &Client) -> (Vec<Resource>, Option<Finding>) {
         }
     }
     let hidden = resources.extract_if(.., |resource| State::new(resource) == State::Hidden).count();
-    (resources, unlisted.or((hidden > 0).then(|| format!("this key may not describe {hidden} of them"))))
+    let denied = || {
+        let finding = Finding::unexamined(SUBJECT, &format!("this key may not describe {hidden} of them"));
+        Finding { urgency: Urgency::Note, steps: Vec::new(), ..finding }
+    };
+    (resources, unlisted.or((hidden > 0).then(denied)))
 }
 
 fn diagnose(cases: &[Case]) -> Vec<Finding> {

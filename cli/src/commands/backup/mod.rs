@@ -10,9 +10,10 @@ pub use location::{Location, UploadArgs, shell_word};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use braid_backup::{Backup, BackupError, LostObject, Store, choose_backup, create, names_a_backup, replay_tables, restore, verify};
+use braid_backup::{
+    Backup, BackupError, LostObject, Store, choose_backup, create, names_a_backup, replay_tables, restore, verify,
+};
 use braid_client::Client;
-use braid_env::time::wall_ms;
 use braid_node::ClusterKeys;
 use braid_stream::catalog::{Catalog, MissingClusterKey};
 use braid_stream::ids::ClusterId;
