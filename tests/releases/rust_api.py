@@ -25,7 +25,16 @@ def listing(source: Path) -> str:
     for file in sorted(source.rglob("*.rs")):
         if file.relative_to(source).with_suffix("").parts[0] not in hidden:
             text += "".join(public_parts(file, source, names))
-    return text
+    return text + reexported(source)
+
+
+def reexported(source: Path) -> str:
+    """The items that braid-admin exports from braid-health, its neighbour."""
+    code = "".join(file.read_text() for file in sorted(source.rglob("*.rs")) if file.name != "text.rs")
+    names = set(exports("\n".join(re.findall(r"(?m)^pub use braid_health::[^;]+;", code))))
+    health = source / "../../health/src"
+    files = sorted(health.glob("*.rs")) if names else []
+    return "".join(part for file in files for part in public_parts(file, health, names))
 
 
 def public_modules(directory: Path, parent_code: str) -> Iterator[tuple[str, str]]:

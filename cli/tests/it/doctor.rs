@@ -1,5 +1,5 @@
 //! `braid doctor` with real nodes: what it says of a cluster that is well, of a node that is down, and of a setting that
-//! differs. (`admin/library/src/doctor/rules_tests.rs` has a table of everything that it can find.)
+//! differs. (`admin/health/src/rules_tests.rs` has a table of everything that it can find.)
 
 use std::path::Path;
 use std::process::Output;

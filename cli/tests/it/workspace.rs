@@ -87,6 +87,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ),
     ("braid-agent", &["braid-client", "braid-stream", "braid-env", "braid-program"], &[]),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
+    ("braid-health", &["braid-client", "braid-stream", "braid-env", "braid-probe"], &[]),
     ("braid-sql", &["braid-schema", "braid-client", "braid-duckdb", "braid-stream", "braid-env"], &[]),
     ("braid-table-client", &["braid-aws", "braid-client", "braid-env"], &[]),
     ("braid-tables", &["braid-client", "braid-env", "braid-table-client"], &[]),
@@ -97,6 +98,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-client",
             "braid-devices",
             "braid-duckdb",
+            "braid-health",
             "braid-pipeline",
             "braid-proto",
             "braid-stream",
@@ -148,6 +150,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         "braid-sim",
         &[
             "braid-backup",
+            "braid-health",
             "braid-pipeline",
             "braid-client",
             "braid-node",

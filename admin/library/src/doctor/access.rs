@@ -7,6 +7,7 @@ use std::time::Duration;
 use braid_client::{Client, ErrorKind, Reason, UnscopedUser};
 use braid_devices::registry::{BUS, Registry};
 use braid_devices::table::TableError;
+use braid_health::facts::Facts;
 use braid_stream::Level;
 use braid_stream::shared_settings::A_FILE;
 use braid_stream::tables::devices::{AUTHOR, KIND, NAME, RULE, TABLE};
@@ -14,8 +15,7 @@ use braid_tables::Tables;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::facts::Facts;
-use super::{Finding, Step, Urgency};
+use super::{Finding, Step, Urgency, unexamined};
 use crate::Error;
 use crate::text::escaped;
 
@@ -51,8 +51,8 @@ async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Findin
     match timeout(FETCH_TIMEOUT, findings).await {
         Ok(Ok(findings)) => findings,
         Ok(Err(error)) if is_out_of_reach(&error) => Vec::new(),
-        Ok(Err(error)) => vec![Finding::unexamined(subject, &error.to_string())],
-        Err(_) => vec![Finding::unexamined(subject, "the request timed out")],
+        Ok(Err(error)) => vec![unexamined::finding(subject, &error.to_string())],
+        Err(_) => vec![unexamined::finding(subject, "the request timed out")],
     }
 }
 
@@ -86,21 +86,23 @@ fn destinations(users: &[UnscopedUser]) -> Vec<Finding> {
         let statement = |effect: &str, resource: &str| {
             format!(r#"{{"Effect": "{effect}", "Action": "{action}", "Resource": "{resource}"}}"#)
         };
-        (!names.is_empty()).then(|| Finding {
-            urgency: Urgency::Note,
-            summary: format!("These users may deliver into any {noun} that the workers reach: {}.", list(&names)),
-            impact: "Their files can land among those of other users.".into(),
-            steps: vec![
-                Step::run(
-                    "Add this statement to each one's policy:",
-                    statement("Allow", &format!("{root}/${{aws:username}}/*")),
-                ),
-                Step::run(format!("Or this one, for a user who needs no {noun}:"), statement("Deny", "*")),
-                Step::run(
-                    "Then store the policy, unless the user is in the credentials file:",
-                    "braid access user set NAME --policy FILE",
-                ),
-            ],
+        (!names.is_empty()).then(|| {
+            Finding::new(
+                Urgency::Note,
+                format!("These users may deliver into any {noun} that the workers reach: {}.", list(&names)),
+                "Their files can land among those of other users.".into(),
+                vec![
+                    Step::run(
+                        "Add this statement to each one's policy:",
+                        statement("Allow", &format!("{root}/${{aws:username}}/*")),
+                    ),
+                    Step::run(format!("Or this one, for a user who needs no {noun}:"), statement("Deny", "*")),
+                    Step::run(
+                        "Then store the policy, unless the user is in the credentials file:",
+                        "braid access user set NAME --policy FILE",
+                    ),
+                ],
+            )
         })
     };
     kinds.into_iter().filter_map(finding).collect()
@@ -116,14 +118,19 @@ async fn unchecked_rules(client: &Client) -> Result<Option<Finding>, Error> {
     });
     let rules = Tables::new(client)?.items("Query", query).await.map_err(TableError::from)?;
     let names = Vec::from_iter(rules.iter().filter_map(|rule| rule[NAME]["S"].as_str().map(String::from)));
-    Ok((!names.is_empty()).then(|| Finding {
-        urgency: Urgency::Note,
-        summary: format!("These rules have no known author: {}.", list(&names)),
-        impact: "They run with the gateways' rights, and may write to streams that their authors may not.".into(),
-        steps: vec![
-            Step::run("Look at where they write:", "braid rule list"),
-            Step::run("Delete each one, or have its author store it again:", "braid rule create --replace NAME SQL …"),
-        ],
+    Ok((!names.is_empty()).then(|| {
+        Finding::new(
+            Urgency::Note,
+            format!("These rules have no known author: {}.", list(&names)),
+            "They run with the gateways' rights, and may write to streams that their authors may not.".into(),
+            vec![
+                Step::run("Look at where they write:", "braid rule list"),
+                Step::run(
+                    "Delete each one, or have its author store it again:",
+                    "braid rule create --replace NAME SQL …",
+                ),
+            ],
+        )
     }))
 }
 
@@ -133,12 +140,12 @@ fn plain_ca_key(has_cluster_key: bool, is_upgraded: bool) -> Finding {
         (!is_upgraded).then(|| Step::run("Finish the upgrade:", "braid cluster upgrade --finalize")),
         Some(Step::run("Encrypt the key; devices and gateways notice nothing:", "braid thing encrypt-ca")),
     ];
-    Finding {
-        urgency: Urgency::Note,
-        summary: "The key of the devices' CA is stored unencrypted.".into(),
-        impact: format!("Anybody who reads the table {TABLE}, a node's disk or a backup can pose as a gateway."),
-        steps: steps.into_iter().flatten().collect(),
-    }
+    Finding::new(
+        Urgency::Note,
+        "The key of the devices' CA is stored unencrypted.".into(),
+        format!("Anybody who reads the table {TABLE}, a node's disk or a backup can pose as a gateway."),
+        steps.into_iter().flatten().collect(),
+    )
 }
 
 fn list(names: &[String]) -> String {

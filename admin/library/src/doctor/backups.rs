@@ -26,15 +26,15 @@ pub fn diagnose(status: Option<BackupStatus>) -> Vec<Finding> {
         // Many clusters hold only records that their users can do without.
         _ => (Urgency::Note, "No backup of this cluster is recorded.".into(), "Run this regularly:"),
     };
-    vec![Finding {
+    vec![Finding::new(
         urgency,
         summary,
-        impact: "A deleted stream, or the loss of two zones' disks, loses every record that no backup has.".into(),
-        steps: vec![
+        "A deleted stream, or the loss of two zones' disks, loses every record that no backup has.".into(),
+        vec![
             Step::run(advice, "braid backup create DIRECTORY"),
             Step::manual("If you want fewer backups, raise backup_max_age_hours on all nodes; 0 turns this check off."),
         ],
-    }]
+    )]
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use braid_client::{BalancerStatus, Client, Reason};
+use braid_health::facts::Facts;
+use braid_health::single_copy::unused_node;
 use braid_stream::Level;
 use tokio::time::timeout;
 
-use super::facts::Facts;
-use super::{Finding, Step, Urgency};
+use super::{Finding, Step, Urgency, unexamined};
 
 /// The doctor must answer when the cluster doesn't.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,33 +25,13 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
             notes(&status).into_iter().chain(unused_node(facts).filter(|_| !status.rebalancing)).collect()
         }
         Ok(Err(error)) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
-        Ok(Err(error)) => vec![Finding::from_error("The balancer", &error.into())],
-        Err(_) => vec![Finding::unexamined("The balancer", "it did not respond in time")],
+        Ok(Err(error)) => vec![unexamined::from_error("The balancer", &error.into())],
+        Err(_) => vec![unexamined::finding("The balancer", "it did not respond in time")],
     }
-}
-
-pub(super) fn unused_node(facts: &Facts) -> Option<Finding> {
-    // A rebalance would scatter the single copies.
-    if super::single_copy::keeps_one_copy(facts) {
-        return None;
-    }
-    let (id, _) =
-        facts.nodes.iter().find(|(_, node)| node.answers_peers && !node.draining && node.groups.is_empty())?;
-    Some(Finding {
-        urgency: Urgency::Note,
-        summary: format!("Node {id} has no replicas."),
-        impact: "It stores nothing, and only forwards requests.".into(),
-        steps: vec![Step::run("Unless it is a spare, give it a share:", "braid cluster rebalance")],
-    })
 }
 
 fn notes(status: &BalancerStatus) -> Vec<Finding> {
-    let note = |summary, impact: &str, step| Finding {
-        urgency: Urgency::Note,
-        summary,
-        impact: impact.into(),
-        steps: vec![step],
-    };
+    let note = |summary, impact: &str, step| Finding::new(Urgency::Note, summary, impact.into(), vec![step]);
     let details = || Step::run("See the details:", "braid cluster balancer");
     let next = status.steps.iter().take(STEPS_SHOWN).map(|step| format!("{}, because {}", step.action, step.reason));
     let plan = Some(next.collect::<Vec<_>>().join("; ")).filter(|next| !next.is_empty());

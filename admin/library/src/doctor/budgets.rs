@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use braid_client::TableBudget;
+use braid_health::facts::Facts;
 use braid_stream::limits::ITEM_BYTES_MAX;
 
-use super::facts::Facts;
 use super::{Finding, Step, Urgency};
 use crate::text::bytes_text;
 
@@ -50,15 +50,15 @@ fn finding(budget: &TableBudget) -> Option<Finding> {
             ("new leases, things, shadows and retained messages", vec![separate, things, leases])
         }
     };
-    Some(Finding {
-        urgency: if is_full { Urgency::Now } else { Urgency::Soon },
-        summary: format!(
+    Some(Finding::new(
+        if is_full { Urgency::Now } else { Urgency::Soon },
+        format!(
             "The table budget \"{name}\" of {whose} is {}: {} of {}, and {tables} of {tables_max} tables.",
             if is_full { "full" } else { "almost full" },
             bytes_text(*bytes),
             bytes_text(*bytes_max)
         ),
-        impact: format!("When it is full, the cluster refuses {refused}."),
+        format!("When it is full, the cluster refuses {refused}."),
         steps,
-    })
+    ))
 }

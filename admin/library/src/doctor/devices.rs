@@ -13,7 +13,7 @@ use braid_devices::table::{Layout, Stored};
 use tokio::time::timeout;
 
 use super::access::is_out_of_reach;
-use super::{Finding, Step, Urgency};
+use super::{Finding, Step, Urgency, unexamined};
 use crate::Error;
 use crate::text::{bytes_text, escaped, tally_text};
 
@@ -31,8 +31,8 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     };
     match timeout(FETCH_TIMEOUT, examined).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(error)) => vec![Finding::from_error("Devices", &error)],
-        Err(_) => vec![Finding::unexamined("Devices", "the request timed out")],
+        Ok(Err(error)) => vec![unexamined::from_error("Devices", &error)],
+        Err(_) => vec![unexamined::finding("Devices", "the request timed out")],
     }
 }
 
@@ -55,12 +55,12 @@ async fn findings(client: &Client) -> Result<Vec<Finding>, Error> {
     findings.extend((backlog.messages > 0).then(|| waiting_backlog(backlog)));
     findings.extend(unmigrated(&registry).await?);
     if health.gateways.is_empty() {
-        findings.push(Finding {
-            urgency: Urgency::Note,
-            summary: "The cluster has been set up for devices, but no gateway runs.".into(),
-            impact: "No device can connect.".into(),
-            steps: vec![Step::run("Start a gateway:", "systemctl start braid-gateway")],
-        });
+        findings.push(Finding::new(
+            Urgency::Note,
+            "The cluster has been set up for devices, but no gateway runs.".into(),
+            "No device can connect.".into(),
+            vec![Step::run("Start a gateway:", "systemctl start braid-gateway")],
+        ));
     }
     // Every gateway sees every conflict.
     let conflicts = health.gateways.iter().flat_map(|gateway| &gateway.document.fights);
@@ -81,16 +81,16 @@ async fn unmigrated(registry: &Registry) -> Result<Option<Finding>, Error> {
         Layout::Single | Layout::Partitioned => return Ok(None),
     };
     let steps = vec![Step::run("Migrate them. They are disconnected meanwhile:", "braid thing migrate")];
-    Ok(Some(Finding { urgency, summary: summary.into(), impact: impact.into(), steps }))
+    Ok(Some(Finding::new(urgency, summary.into(), impact.into(), steps)))
 }
 
 fn policy((name, why): (String, String)) -> Finding {
-    Finding {
-        urgency: Urgency::Now,
-        summary: escaped(&format!("This version of Braid can't parse the policy {name}: {why}.")),
-        impact: "On gateways of this version, its things may do nothing.".into(),
-        steps: vec![Step::run("Upgrade Braid, or replace the policy:", "braid thing policy set NAME FILE")],
-    }
+    Finding::new(
+        Urgency::Now,
+        escaped(&format!("This version of Braid can't parse the policy {name}: {why}.")),
+        "On gateways of this version, its things may do nothing.".into(),
+        vec![Step::run("Upgrade Braid, or replace the policy:", "braid thing policy set NAME FILE")],
+    )
 }
 
 fn old_gateway(gateway: &Stored<GatewayReport>, health: &Health, has_broken_policy: bool) -> Finding {
@@ -102,12 +102,12 @@ fn old_gateway(gateway: &Stored<GatewayReport>, health: &Health, has_broken_poli
     } else {
         "It disconnects a device whose message a rule can't take, and may drop its will. It counts retained messages as items."
     };
-    Finding {
-        urgency: if is_stopped { Urgency::Now } else { Urgency::Note },
-        summary: escaped(&format!("The gateway {title} runs an old version of Braid.")),
-        impact: impact.into(),
-        steps: vec![Step::run("Install this version there, then:", "systemctl restart braid-gateway")],
-    }
+    Finding::new(
+        if is_stopped { Urgency::Now } else { Urgency::Note },
+        escaped(&format!("The gateway {title} runs an old version of Braid.")),
+        impact.into(),
+        vec![Step::run("Install this version there, then:", "systemctl restart braid-gateway")],
+    )
 }
 
 fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
@@ -121,21 +121,21 @@ fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
             "braid access user set gateway --policy FILE",
         ),
     };
-    Finding {
-        urgency: Urgency::Now,
-        summary: escaped(&format!("The rule {} is broken: {problem}.", rule.name)),
-        impact: "Its messages go to its error action, or are set aside.".into(),
-        steps: vec![step, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
-    }
+    Finding::new(
+        Urgency::Now,
+        escaped(&format!("The rule {} is broken: {problem}.", rule.name)),
+        "Its messages go to its error action, or are set aside.".into(),
+        vec![step, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
+    )
 }
 
 fn doubtful_rule(rule: &RuleStatus, warning: &str) -> Finding {
-    Finding {
-        urgency: Urgency::Note,
-        summary: escaped(&format!("The rule {} may not do what you mean: {warning}.", rule.name)),
-        impact: "It may drop messages or values without an error.".into(),
-        steps: vec![Step::manual("Try it with `braid rule test`, and change it with `braid rule create --replace`.")],
-    }
+    Finding::new(
+        Urgency::Note,
+        escaped(&format!("The rule {} may not do what you mean: {warning}.", rule.name)),
+        "It may drop messages or values without an error.".into(),
+        vec![Step::manual("Try it with `braid rule test`, and change it with `braid rule create --replace`.")],
+    )
 }
 
 fn set_aside(cause: &str, tally: &Tally) -> Finding {
@@ -144,43 +144,42 @@ fn set_aside(cause: &str, tally: &Tally) -> Finding {
         NO_SUCH_RULE => ("Messages named a rule that does not exist".into(), "braid rule errors".into()),
         rule => (format!("The rule {rule} could not take some messages"), format!("braid rule errors {rule}")),
     };
-    Finding {
-        urgency: Urgency::Note,
-        summary: escaped(&format!("{subject}: {}.", tally_text(tally))),
-        impact: format!("They were acknowledged. The stream {ERRORS} keeps them until retention removes them."),
-        steps: vec![Step::run("See them:", escaped(&command))],
-    }
+    Finding::new(
+        Urgency::Note,
+        escaped(&format!("{subject}: {}.", tally_text(tally))),
+        format!("They were acknowledged. The stream {ERRORS} keeps them until retention removes them."),
+        vec![Step::run("See them:", escaped(&command))],
+    )
 }
 
 fn waiting_backlog(size: BacklogSize) -> Finding {
-    Finding {
-        urgency: Urgency::Soon,
-        summary: format!(
+    Finding::new(
+        Urgency::Soon,
+        format!(
             "Gateways can't write the stream {ERRORS}, so the messages that they set aside wait in the table: {}, with {} of {}.",
             size.messages,
             bytes_text(size.bytes),
             bytes_text(BACKLOG_BYTES_MAX)
         ),
-        impact: "When that room is full, a device that sends such a message is disconnected.".into(),
-        steps: vec![Step::run(
+        "When that room is full, a device that sends such a message is disconnected.".into(),
+        vec![Step::run(
             "Give the gateways' user this version's gateway-policy.json; they then move the messages:",
             "braid access user set gateway --policy FILE",
         )],
-    }
+    )
 }
 
 fn conflict(ClientIdConflict { client_id, takeovers, rivals }: &ClientIdConflict) -> Finding {
     let rivals = Vec::from_iter(rivals.iter().map(String::as_str)).join(", ");
-    Finding {
-        urgency: Urgency::Soon,
-        summary: escaped(&format!(
+    Finding::new(
+        Urgency::Soon,
+        escaped(&format!(
             "Several devices use the client id {client_id}: {rivals}; {takeovers} takeovers in a minute."
         )),
-        impact: "Each connect ends the other's connection, so the gateways make them wait. Their messages are late."
-            .into(),
-        steps: vec![
+        "Each connect ends the other's connection, so the gateways make them wait. Their messages are late.".into(),
+        vec![
             Step::run("Give each device a thing and a client id of its own:", "braid thing create NAME"),
             Step::run("If one of them is a stolen copy, replace the certificate:", "braid thing certify NAME"),
         ],
-    }
+    )
 }

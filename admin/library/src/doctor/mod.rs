@@ -1,113 +1,38 @@
 //! What is wrong with a cluster, and how to fix it.
 //!
-//! `facts.rs` gathers the nodes' reports, and `rules.rs` decides what they mean. The other files examine one topic each.
+//! The crate `braid-health` judges the nodes' statuses. Each file here examines a further topic.
 
 mod access;
 mod backups;
 mod balancer;
 mod budgets;
-mod checks;
 mod devices;
-mod facts;
-mod finding;
-mod links;
-mod replicas;
 mod resources;
-mod rules;
-mod single_copy;
-mod slow_disks;
 mod sources;
-mod storage;
-mod words;
+mod unexamined;
 
 use braid_client::{Client, GroupId};
-use serde::Serialize;
-use ts_rs::TS;
+use braid_health::checks;
+pub use braid_health::{Diagnosis, Finding, Step, Urgency};
 
 use crate::cluster::ClusterView;
-use facts::Facts;
-pub use finding::{Finding, Step, Urgency};
-
-/// The doctor's result. It serializes as `braid doctor -o json` prints it.
-#[derive(Clone, Debug, Serialize, TS)]
-#[non_exhaustive]
-pub struct Diagnosis {
-    /// No finding is more than a note.
-    #[serde(rename = "well")]
-    pub is_healthy: bool,
-    /// How many nodes of a healthy cluster may fail at once.
-    pub nodes_that_may_fail: usize,
-    /// The most urgent first.
-    pub findings: Vec<Finding>,
-    /// How many nodes were examined.
-    #[serde(skip)]
-    pub nodes: usize,
-    /// How many Raft groups were examined.
-    #[serde(skip)]
-    pub groups: usize,
-}
 
 /// Examines nodes, Raft groups and the nodes' own health checks, as `braid cluster health` does. It makes no call.
 pub fn diagnose_nodes(view: &ClusterView) -> Diagnosis {
-    Diagnosis::new(&Facts::new(view), Vec::new())
+    braid_health::diagnose(&view.facts(), Vec::new())
 }
 
 /// Has all findings of [`diagnose_nodes`]. Examines pipelines, devices, limits and users too, if the catalog can say which
 /// exist. A part that does not respond in time is a problem.
 pub async fn diagnose(client: &Client, view: &ClusterView) -> Diagnosis {
-    let facts = Facts::new(view);
+    let facts = view.facts();
     if facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
-        return Diagnosis::new(&facts, Vec::new());
+        return braid_health::diagnose(&facts, Vec::new());
     }
     let (resources, devices, balancer) =
         tokio::join!(resources::examine(client), devices::examine(client), balancer::examine(client, &facts));
     let usage = checks::diagnose_usage(&facts);
     let (budgets, access) = (budgets::diagnose(&facts), access::examine(client, &facts).await);
     let backups = backups::diagnose(view.cluster.backup);
-    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer, usage, backups].concat())
-}
-
-impl Diagnosis {
-    fn new(facts: &Facts, others: Vec<Finding>) -> Diagnosis {
-        let mut findings = [rules::diagnose(facts), Vec::from_iter(single_copy::diagnose(facts)), others].concat();
-        findings.sort_by_key(|finding| finding.urgency);
-        Diagnosis {
-            is_healthy: !findings.iter().any(Finding::is_problem),
-            nodes_that_may_fail: replicas::spare_nodes(facts),
-            findings,
-            nodes: facts.nodes.len(),
-            groups: facts.groups.len(),
-        }
-    }
-
-    /// Inserts `flags`, such as `--endpoint a:7070`, into each `braid` command, so that it reaches the same cluster.
-    pub fn with_flags(mut self, flags: &str) -> Diagnosis {
-        let steps = self.findings.iter_mut().flat_map(|finding| &mut finding.steps);
-        for command in steps.filter_map(|step| step.command.as_mut()) {
-            *command = with_flags(command, flags);
-        }
-        self
-    }
-}
-
-fn with_flags(command: &str, flags: &str) -> String {
-    let one = |command: &str| match (command.strip_prefix("braid "), flags.trim()) {
-        (None, _) | (_, "") => command.to_string(),
-        (Some(rest), flags) => format!("braid {flags} {rest}"),
-    };
-    command.split(" && ").map(one).collect::<Vec<_>>().join(" && ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commands_reach_the_same_cluster() {
-        let flags = "--endpoint a:1 ";
-        let both = with_flags("braid safe-to-stop 2 && systemctl restart braid", flags);
-        assert_eq!(both, "braid --endpoint a:1 safe-to-stop 2 && systemctl restart braid");
-        assert_eq!(with_flags("journalctl -u braid", flags), "journalctl -u braid");
-        assert_eq!(with_flags("braid doctor", ""), "braid doctor");
-    }
+    braid_health::diagnose(&facts, [resources, devices, budgets, access, balancer, usage, backups].concat())
 }

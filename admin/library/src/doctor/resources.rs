@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use braid_client::{Client, Resource};
+use braid_health::words::capital;
 use braid_pipeline::{Blocker, Delivery, KINDS, Query, Source, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::words::capital;
-use super::{Finding, Step, Urgency};
+use super::{Finding, Step, Urgency, unexamined};
 use crate::resources::{Positions, State, failures, lag, remedies};
 use crate::text::{age_text, counted, escaped};
 
@@ -43,7 +43,7 @@ struct Backlog {
 pub async fn examine(client: &Client) -> Vec<Finding> {
     let (resources, unlisted) = timeout(FETCH_TIMEOUT, list(client))
         .await
-        .unwrap_or_else(|_| (Vec::new(), Some(Finding::unexamined(SUBJECT, "the request timed out"))));
+        .unwrap_or_else(|_| (Vec::new(), Some(unexamined::finding(SUBJECT, "the request timed out"))));
     let deadline = Instant::now() + FETCH_TIMEOUT;
     let (sources, resources): (Vec<_>, Vec<_>) =
         resources.into_iter().partition(|resource| resource.kind == Source::KIND);
@@ -63,7 +63,7 @@ async fn list(client: &Client) -> (Vec<Resource>, Option<Finding>) {
     for kind in KINDS {
         match crate::resources::list(client, kind.name).await {
             Ok(listed) => resources.extend(listed),
-            Err(error) => unlisted = unlisted.or_else(|| Some(Finding::from_error(SUBJECT, &error.into()))),
+            Err(error) => unlisted = unlisted.or_else(|| Some(unexamined::from_error(SUBJECT, &error.into()))),
         }
     }
     let hidden = resources.extract_if(.., |resource| State::new(resource) == State::Hidden).count();
@@ -157,7 +157,7 @@ impl Case {
                 .collect()
         });
         steps.push(more_time);
-        Some(Finding { urgency, summary: format!("{} {cause}.", self.title()), impact, steps })
+        Some(Finding::new(urgency, format!("{} {cause}.", self.title()), impact, steps))
     }
 
     fn cause(&self, far_behind: Option<Duration>) -> Option<(String, Step)> {
@@ -195,17 +195,21 @@ impl Case {
         } else {
             "left out late or unreadable records"
         };
-        let failed = self.has_failures.then(|| Finding {
-            urgency: Urgency::Note,
-            summary: format!("{} has {which}.", self.title()),
-            impact: "Its error stream keeps them until retention removes them.".into(),
-            steps: [self.step("See why they failed:", "errors")].into_iter().chain(replay).collect(),
+        let failed = self.has_failures.then(|| {
+            Finding::new(
+                Urgency::Note,
+                format!("{} has {which}.", self.title()),
+                "Its error stream keeps them until retention removes them.".into(),
+                [self.step("See why they failed:", "errors")].into_iter().chain(replay).collect(),
+            )
         });
-        let expired = (self.expired > 0).then(|| Finding {
-            urgency: Urgency::Note,
-            summary: format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
-            impact: "They expired, or were lost, before a worker could deliver them.".into(),
-            steps: vec![Step::manual(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
+        let expired = (self.expired > 0).then(|| {
+            Finding::new(
+                Urgency::Note,
+                format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
+                "They expired, or were lost, before a worker could deliver them.".into(),
+                vec![Step::manual(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
+            )
         });
         failed.into_iter().chain(expired)
     }

@@ -12,11 +12,13 @@ pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) ->
     let positions = timeout_at(deadline, Positions::in_source(client, resource)).await.ok().and_then(Result::ok);
     let progress = positions.and_then(|positions| positions.source).unwrap_or_default();
     let (name, failed) = (&resource.name, progress.counts.unwrap_or_default().failed);
-    let shortened = (failed > 0).then(|| Finding {
-        urgency: Urgency::Note,
-        summary: format!("Source {name} has left values out of {}.", counted(failed, "record")),
-        impact: "They were too large for any stream.".into(),
-        steps: vec![Step::run("See which:", format!("braid source errors {name}"))],
+    let shortened = (failed > 0).then(|| {
+        Finding::new(
+            Urgency::Note,
+            format!("Source {name} has left values out of {}.", counted(failed, "record")),
+            "They were too large for any stream.".into(),
+            vec![Step::run("See which:", format!("braid source errors {name}"))],
+        )
     });
     slot(resource, &progress).into_iter().chain(shortened).collect()
 }
@@ -44,18 +46,18 @@ fn slot(resource: &Resource, progress: &SourceProgress) -> Option<Finding> {
         |bytes| format!("After {} more, the database invalidates the slot, and changes are lost.", bytes_text(bytes)),
     );
     let (slot, held) = (Source::slot_name(&resource.uid), bytes_text(progress.retained_wal_bytes));
-    Some(Finding {
-        urgency: if state.blocker().is_some() || (holds_much && !is_running) { Urgency::Now } else { Urgency::Soon },
-        summary: if is_running {
+    Some(Finding::new(
+        if state.blocker().is_some() || (holds_much && !is_running) { Urgency::Now } else { Urgency::Soon },
+        if is_running {
             format!("Source {name} holds much of its database's WAL.")
         } else {
             format!("Source {name} is not running ({state}).")
         },
-        impact: if progress.lsn == 0 {
+        if progress.lsn == 0 {
             "It has read nothing yet.".into()
         } else {
             format!("When a worker last looked, the slot {slot} held {held} of WAL. {limit}")
         },
         steps,
-    })
+    ))
 }

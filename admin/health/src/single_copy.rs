@@ -15,7 +15,7 @@ const IMPACT: &str =
     "Reads and writes go on. They stop if the node with that copy does, and its disk takes the records with it.";
 
 /// Whether the catalog gives each group one replica.
-pub fn keeps_one_copy(facts: &Facts) -> bool {
+fn keeps_one_copy(facts: &Facts) -> bool {
     facts.nodes.values().filter(|node| node.groups.contains(&GroupId::CATALOG)).count() == 1
 }
 
@@ -44,6 +44,22 @@ pub fn diagnose(facts: &Facts) -> Option<Finding> {
         summary: format!("The cluster has {} nodes, but keeps one copy of each record.", staying.len()),
         impact: IMPACT.into(),
         steps,
+    })
+}
+
+/// A node that a rebalance would give replicas.
+pub fn unused_node(facts: &Facts) -> Option<Finding> {
+    // A rebalance would scatter the single copies.
+    if keeps_one_copy(facts) {
+        return None;
+    }
+    let (id, _) =
+        facts.nodes.iter().find(|(_, node)| node.answers_peers && !node.draining && node.groups.is_empty())?;
+    Some(Finding {
+        urgency: Urgency::Note,
+        summary: format!("Node {id} has no replicas."),
+        impact: "It stores nothing, and only forwards requests.".into(),
+        steps: vec![Step::run("Unless it is a spare, give it a share:", "braid cluster rebalance")],
     })
 }
 

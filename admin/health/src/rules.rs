@@ -12,7 +12,7 @@ use braid_stream::shared_settings;
 use super::facts::{Clock, Disk, Facts, Move, Node, Report};
 use super::words::{capital, groups_text, nodes_text};
 use super::{Finding, Step, Urgency, checks, links, replicas, slow_disks};
-use crate::cluster::has_object_store;
+use crate::statuses::has_object_store;
 use crate::text::{bytes_text, duration_text};
 
 /// A wall clock that is further off is reported, here and by the node.

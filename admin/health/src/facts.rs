@@ -4,14 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use braid_client::{
-    ClusterNode, FailedCheck, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy, TableBudget,
+    ClusterNode, ClusterStatus, FailedCheck, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy,
+    StorageStatus, TableBudget,
 };
+use braid_env::time;
 
-use super::storage;
-use crate::cluster::{ClusterView, GroupView, wall_ahead_ms};
+use crate::statuses::{self, GroupView, wall_ahead_ms};
+use crate::storage;
 
 /// A cluster as of now.
 #[derive(Clone, Debug)]
@@ -137,15 +139,15 @@ pub struct Member {
 }
 
 impl Facts {
-    pub fn new(view: &ClusterView) -> Facts {
-        let cluster = &view.cluster;
+    /// The arguments are the fields of [`Statuses`](statuses::Statuses).
+    pub fn new(cluster: &ClusterStatus, own: &BTreeMap<NodeId, NodeStatus>, storage: Option<&StorageStatus>) -> Facts {
         let present = |node: &&ClusterNode| !matches!(node.standing, NodeStanding::Removed | NodeStanding::Replaced);
-        let node = |node: &ClusterNode| (node.id, Node::new(node, view));
+        let node = |node: &ClusterNode| (node.id, Node::new(node, own.get(&node.id), storage));
         let nodes: BTreeMap<NodeId, Node> = cluster.nodes.iter().filter(present).map(node).collect();
         // No replica of a group may answer.
         let placed = nodes.values().flat_map(|node| &node.groups).map(|group| (*group, Group::default()));
         let mut groups: BTreeMap<GroupId, Group> = placed.collect();
-        groups.extend(view.groups().iter().map(|group| (group.status.id, Group::new(group))));
+        groups.extend(statuses::groups(cluster, own).iter().map(|group| (group.status.id, Group::new(group))));
         Facts {
             nodes,
             groups,
@@ -163,10 +165,10 @@ impl Facts {
 }
 
 impl Node {
-    fn new(node: &ClusterNode, view: &ClusterView) -> Node {
-        let mut report = view.nodes.get(&node.id).map(Report::new);
+    fn new(node: &ClusterNode, own: Option<&NodeStatus>, storage: Option<&StorageStatus>) -> Node {
+        let mut report = own.map(Report::new);
         if let Some(report) = report.as_mut().filter(|report| !report.has_checks)
-            && let Some(status) = &view.storage
+            && let Some(status) = storage
         {
             report.failed_checks = storage::failed_checks(status, node.id, &node.groups_led);
         }
@@ -214,7 +216,7 @@ impl Report {
             settings: details.map(|it| it.settings.clone()).unwrap_or_default(),
             certificate_valid: details
                 .and_then(|it| it.certificate_expires)
-                .map(|at| at.duration_since(SystemTime::now()).unwrap_or_default()),
+                .map(|at| at.duration_since(time::from_unix_ms(time::wall_ms())).unwrap_or_default()),
             peer_port_open: details.is_some_and(|it| it.peer_port_open),
             client_port_open: details.is_some_and(|it| it.client_port_open),
             missing_cluster_key: details.and_then(|details| details.missing_cluster_key.clone()),

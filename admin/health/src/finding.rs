@@ -3,9 +3,6 @@
 use serde::Serialize;
 use ts_rs::TS;
 
-use super::access::is_out_of_reach;
-use crate::Error;
-
 /// Something that an operator should know.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, TS)]
 #[non_exhaustive]
@@ -44,34 +41,23 @@ pub struct Step {
 }
 
 impl Finding {
+    pub fn new(urgency: Urgency, summary: String, impact: String, steps: Vec<Step>) -> Finding {
+        Finding { urgency, summary, impact, steps }
+    }
+
     /// Whether it is more than a note.
     pub fn is_problem(&self) -> bool {
         self.urgency < Urgency::Note
     }
-
-    /// It is a problem: what could not be checked is not known to be well.
-    pub(super) fn unexamined(subject: &str, why: &str) -> Finding {
-        Finding {
-            urgency: Urgency::Soon,
-            summary: format!("{subject} could not be examined: {why}."),
-            impact: "This report may lack findings.".into(),
-            steps: vec![Step::run("Fix the other findings, and look again:", "braid doctor")],
-        }
-    }
-
-    /// The same after an error. It is only a note if the cluster works, and has refused the question.
-    pub(super) fn from_error(subject: &str, error: &Error) -> Finding {
-        let finding = Finding::unexamined(subject, &error.to_string());
-        if is_out_of_reach(error) { Finding { urgency: Urgency::Note, steps: Vec::new(), ..finding } } else { finding }
-    }
 }
 
 impl Step {
-    pub(super) fn manual(instruction: impl Into<String>) -> Step {
+    /// A step without a command.
+    pub fn manual(instruction: impl Into<String>) -> Step {
         Step { instruction: instruction.into(), command: None }
     }
 
-    pub(super) fn run(instruction: impl Into<String>, command: impl Into<String>) -> Step {
+    pub fn run(instruction: impl Into<String>, command: impl Into<String>) -> Step {
         Step { instruction: instruction.into(), command: Some(command.into()) }
     }
 }

@@ -1,0 +1,25 @@
+//! Findings about what the doctor could not examine.
+
+use super::access::is_out_of_reach;
+use super::{Finding, Step, Urgency};
+use crate::Error;
+
+/// It is a problem: what could not be checked is not known to be well.
+pub fn finding(subject: &str, why: &str) -> Finding {
+    Finding::new(
+        Urgency::Soon,
+        format!("{subject} could not be examined: {why}."),
+        "This report may lack findings.".into(),
+        vec![Step::run("Fix the other findings, and look again:", "braid doctor")],
+    )
+}
+
+/// The same after an error. It is only a note if the cluster works, and has refused the question.
+pub fn from_error(subject: &str, error: &Error) -> Finding {
+    let mut finding = finding(subject, &error.to_string());
+    if is_out_of_reach(error) {
+        finding.urgency = Urgency::Note;
+        finding.steps.clear();
+    }
+    finding
+}
