@@ -2,6 +2,7 @@
 
 mod aftermath;
 mod cleanup;
+mod health;
 mod objects;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
 pub use self::aftermath::{drainable, drained, evicted, level, restarted, sealed_extents, trimmed, uploaded};
 pub use self::cleanup::{cleanup, data_groups, removable};
+pub use self::health::{is_complete, look};
 pub use self::objects::{evictions, find_object, has_witnesses, is_tiered, kept_local, oversized, swept, tiered};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};

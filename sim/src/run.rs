@@ -10,6 +10,7 @@
 mod aftermath;
 mod objects;
 mod teardown;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,7 @@ use tracing::Level;
 use tracing_subscriber::layer::SubscriberExt;
 
 use crate::checkers::availability::{self, RoundTrips};
+use crate::checkers::verdict::Look;
 use crate::checkers::{self, Bounds, Violation};
 use crate::director::Director;
 use crate::director::bucket::trouble_bucket;
@@ -349,6 +351,8 @@ struct Run {
     acknowledged: Arc<AtomicU64>,
     /// Violations found during the run.
     found: Arc<Mutex<Vec<Violation>>>,
+    /// The cluster's verdicts on itself while faults struck.
+    looks: Arc<Mutex<Vec<Look>>>,
 }
 
 impl Run {
@@ -360,7 +364,7 @@ impl Run {
         let clients = Clients::new(&world, &director, &story, "clients", 1, plan.seed);
         let (heard, found) = (Heard::default(), Arc::default());
         let acknowledged = count_acknowledged(&recorder, &director);
-        Run { plan, story, world, director, recorder, clients, heard, acknowledged, found }
+        Run { plan, story, world, director, recorder, clients, heard, acknowledged, found, looks: Arc::default() }
     }
 
     fn ear(&self, options: &Options) -> Ear {
@@ -389,6 +393,7 @@ impl Run {
         }
         let backups = self.start_backups(duration);
         let round_trips = self.start_round_trips(duration);
+        self.watch_verdict(duration);
         director.clone().run().await;
         director.heal(match self.plan.ending {
             Ending::Healed => None,
@@ -546,7 +551,11 @@ impl Run {
         if !self.plan.is_small() {
             // This alone would take longer than the rest of a small world.
             wrong.extend(inspect::rest(world, &director.alive()).await);
-        } else if wrong.is_empty() {
+        }
+        if wrong.is_empty() {
+            wrong.extend(self.await_good_verdict().await);
+        }
+        if self.plan.is_small() && wrong.is_empty() {
             wrong = self.tear_down().await.err().unwrap_or_default();
         }
         self.found().extend(wrong);
@@ -574,7 +583,9 @@ impl Run {
     /// Violations that the clients' history shows. Takes the history.
     fn violations_to_clients(&self, history: &History) -> Vec<Violation> {
         let elections = cfg!(feature = "probe").then(|| self.director.elections());
-        checkers::check_all(history, &Bounds { elections, ..bounds(&self.plan) })
+        let mut violations = checkers::check_all(history, &Bounds { elections, ..bounds(&self.plan) });
+        violations.extend(checkers::verdict::check(&self.looks.lock().expect("no panic while locked"), history));
+        violations
     }
 }
 

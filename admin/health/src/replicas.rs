@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use braid_client::{GroupId, NodeId, ReplicaRemedy};
+use braid_probe::{Bug, planted};
 use braid_stream::outage::LAG_MAX;
 
 use super::facts::{Facts, Node};
@@ -74,8 +75,18 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings.chain(leaderless(facts)).collect()
 }
 
+/// Whether all nodes answer, and some group is between two leaders or has a replica that is not open.
+pub fn may_be_changing(facts: &Facts) -> bool {
+    let is_opening = |group: &GroupId| {
+        let mut replicas = facts.groups[group].members.keys().copied().chain(placed(facts, *group));
+        replicas.any(|id| matches!(find_fault(facts, *group, id), Some((Fault::Opening, _))))
+    };
+    let all_answer = facts.nodes.values().all(|node| node.report.is_some());
+    all_answer && (leaderless(facts).is_some() || facts.groups.keys().any(is_opening))
+}
+
 fn is_silent(node: &Node) -> bool {
-    node.report.is_none() && !node.answers_peers
+    node.report.is_none() && !node.answers_peers && !planted(Bug::SilentNodeIsWell)
 }
 
 /// The nodes that should have a replica of the group.

@@ -8,16 +8,22 @@ use std::time::Duration;
 use braid_client::{
     Client, ClusterStatus, Error, GroupId, GroupStatus, NodeDetails, NodeId, NodeStatus, StorageStatus,
 };
-use braid_env::time;
+use braid_env::time::{self, Instant};
 use futures_util::future::join_all;
 
 use crate::facts::Facts;
+use crate::replicas;
 
 /// A node that does not answer within this time is shown as silent.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A little longer than a node waits for the others' object stores.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// A leadership changes hands, and a new Raft group elects its first leader, within this time.
+const CHANGE_MAX: Duration = Duration::from_secs(3);
+
+const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// The responses of a cluster's nodes.
 pub struct Statuses {
@@ -38,7 +44,21 @@ pub struct GroupView<'a> {
 
 impl Statuses {
     /// Fails if no node describes the cluster.
+    ///
+    /// The nodes respond at different moments. So in the middle of a planned move, a group seems to lack its leader or a
+    /// replica. Then this asks again, for up to three seconds.
     pub async fn fetch(client: &Client) -> Result<Statuses, Error> {
+        let until = Instant::now() + CHANGE_MAX;
+        loop {
+            let statuses = Statuses::fetch_once(client).await?;
+            if Instant::now() >= until || !replicas::may_be_changing(&statuses.facts()) {
+                return Ok(statuses);
+            }
+            time::sleep(ASK_AGAIN).await;
+        }
+    }
+
+    async fn fetch_once(client: &Client) -> Result<Statuses, Error> {
         let cluster = client.cluster_status().await?;
         let statuses = cluster.nodes.iter().map(|node| async {
             let status = client.node_status(&node.client_address);

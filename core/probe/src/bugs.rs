@@ -550,6 +550,10 @@ bugs! {
         "a node whose catalog is behind leads a group of a stream that was just encrypted";
     LeadsOverBrokenLink "leads-over-broken-link" Raft "a leader stays for as long as its heartbeats reach a majority",
         "the link between two nodes is down, or drops large packets";
+    SilentNodeIsWell "silent-node-is-well" Read "the verdict takes the replicas of a node that does not answer for sound",
+        "a node is down while an operator asks for the cluster's health";
+    AlarmStays "alarm-stays" Read "a health check that passes does not replace its last result",
+        "a node with an object store, whose first probe succeeds";
     LeadershipFlaps "leadership-flaps" Raft "a leadership is given back to a node whose link is still faulty",
         "a fault of a link that lasts for several rounds of balancing";
 }

@@ -58,6 +58,7 @@ pub mod streams;
 pub mod terms;
 pub mod timestamps;
 pub mod transitions;
+pub mod verdict;
 
 #[cfg(test)]
 mod model;
@@ -255,6 +256,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (bucket::NAME, bucket::PROMISE),
     (rest::NAME, rest::PROMISE),
     (availability::NAME, availability::PROMISE),
+    (verdict::NAME, verdict::PROMISE),
 ];
 
 /// Runs [`ALL`]. Keeps a limited number of violations of each checker; the last one says how many more there are.

@@ -1,5 +1,6 @@
 //! Whole simulated runs, and their machines.
 
+mod calm;
 mod failover;
 mod founding;
 mod healing;
@@ -12,6 +13,7 @@ mod spare;
 mod stage;
 mod tenancy;
 mod tiers;
+mod verdict;
 mod verify;
 
 #[allow(clippy::disallowed_methods)] // openraft's futures need a deep stack

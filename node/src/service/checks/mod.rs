@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_env::time::Instant;
+use braid_probe::{Bug, planted};
 use braid_stream::{Catalog, GroupId, StreamId};
 
 use crate::call::{Check, FailedCheck};
@@ -90,6 +91,9 @@ impl Checks {
         let key = |symptom: &Symptom| (symptom.check, symptom.group, symptom.identity.clone());
         let now = Instant::now();
         let mut observations = self.observations();
+        if symptoms.is_empty() && observations.contains_key(&source) && planted(Bug::AlarmStays) {
+            return;
+        }
         let before = observations.remove(&source).into_iter().flat_map(|observation| observation.symptoms);
         let began = BTreeMap::from_iter(before.map(|(symptom, since)| (key(&symptom), since)));
         let with_start = |symptom: Symptom| {
