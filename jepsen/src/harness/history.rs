@@ -34,6 +34,9 @@ pub struct History {
     pub faults: Vec<Injection>,
     /// Each Raft group's leaders, in the order in which they were seen.
     pub leaders: Vec<Leadership>,
+    /// The verdicts of `braid cluster health`, in the order of their completion.
+    #[serde(default)]
+    pub looks: Vec<Look>,
     /// Panics of nodes, and exits that need an operator.
     pub crashes: Vec<String>,
     /// Why the run ended before its final reads, if it did.
@@ -234,6 +237,15 @@ pub struct Leadership {
     pub group: GroupId,
     pub node: NodeId,
     pub term: u64,
+}
+
+/// One run of `braid cluster health`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Look {
+    pub invoked: Time,
+    pub completed: Time,
+    /// Empty if the cluster was called healthy.
+    pub problems: Vec<String>,
 }
 
 impl History {

@@ -3,7 +3,7 @@
 //! ```text
 //!  plan ─▶ testbed ◀─ workloads, through clients ─┐
 //!             ▲                                   ├─▶ history ─▶ checkers ─▶ report
-//!             └────── nemesis ────────────────────┘
+//!             └────── nemesis, operator ──────────┘
 //! ```
 //! Invariant: workloads and the nemesis only record. The checkers judge, from nothing but the history.
 
@@ -11,6 +11,7 @@ pub mod checker;
 mod client;
 pub mod history;
 pub mod nemesis;
+mod operator;
 pub mod plan;
 pub mod record;
 pub mod report;

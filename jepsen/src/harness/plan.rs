@@ -314,6 +314,7 @@ impl Plan {
             | Fault::LostNode
             | Fault::LostLog
             | Fault::Bucket
+            | Fault::Advice
                 if self.released.is_some() =>
             {
                 Some("a run without --released, for the newest feature level")

@@ -18,7 +18,7 @@ use super::plan::{Options, Plan};
 use super::report::{self, Totals};
 use super::testbed::shim::Word;
 use super::testbed::{Testbed, sandbox};
-use super::{checker, workload};
+use super::{checker, operator, workload};
 
 /// The workloads run for this time before the first fault.
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -126,7 +126,11 @@ async fn exercise(testbed: &Arc<Testbed>, played: &mut Vec<Episode>) -> Result<(
     }
     workload::wait_until_served(testbed).await?;
     tokio::time::sleep(WARM_UP).await;
-    nemesis::run(testbed, played).await?;
+    operator::wait_until_well(testbed).await?;
+    tokio::select! {
+        finished = nemesis::run(testbed, played) => finished?,
+        failed = operator::watch(testbed) => failed?,
+    }
     stop.cancel();
     workloads.join_all().await.into_iter().collect::<Result<()>>()?;
     workload::read_every_replica(testbed).await

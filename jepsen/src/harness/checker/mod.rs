@@ -4,6 +4,7 @@
 //! and take linear time.
 
 pub mod availability;
+mod health;
 mod ledger;
 mod linearizability;
 mod reads;
@@ -53,6 +54,8 @@ pub enum Anomaly {
     Unavailable,
     /// A node kept or regained a leadership although it was faulty.
     FaultyLeader,
+    /// `braid cluster health` found nothing, although a copy was missing or clients kept failing.
+    CalledHealthy,
     /// A node panicked, or needs an operator.
     Crash,
     /// The cluster did not recover, or the harness failed.
@@ -78,6 +81,7 @@ impl fmt::Display for Anomaly {
             Anomaly::Unprocessed => "unprocessed",
             Anomaly::Unavailable => "unavailable",
             Anomaly::FaultyLeader => "faulty leader",
+            Anomaly::CalledHealthy => "called healthy",
             Anomaly::Crash => "crash",
             Anomaly::Aborted => "aborted",
             Anomaly::Inconclusive => "inconclusive",
@@ -147,6 +151,7 @@ pub fn check(history: &History) -> Verdict {
     for injection in history.faults.iter().filter(|injection| injection.effect.count == 0 && !injection.may_be_masked) {
         findings.add(Anomaly::Inconclusive, format_args!("{injection} had no effect ({})", injection.effect));
     }
+    health::check(history, &mut findings);
     let availability = availability::check(history, &mut findings);
     Verdict { findings, availability }
 }

@@ -7,7 +7,7 @@ use braid_stream::{GroupId, NodeId};
 use super::Anomaly::{self, *};
 use super::check;
 use crate::harness::history::{
-    Action, Api, Effect, History, Injection, Leadership, Op, Outcome, Position, Promise, RegisterCall, Seen, Shard,
+    Action, Api, Effect, History, Injection, Leadership, Look, Op, Outcome, Position, Promise, RegisterCall, Seen, Shard,
     Start, Stored, Writer,
 };
 use crate::harness::record::RecordId;
@@ -332,6 +332,28 @@ fn leadership_must_leave_a_faulty_node_and_stay_away() {
     let lead = |at, node| Leadership { at: Duration::from_secs(at), group: GroupId(1), node: NodeId(node), term: at };
     returned.leaders.extend([lead(20, 1), lead(22, 2)]);
     assert_anomalies(&returned, &[FaultyLeader]);
+}
+
+fn with_look(mut history: History, second: u64, problems: &[&str]) -> History {
+    let (invoked, problems) = (Duration::from_secs(second), problems.iter().map(ToString::to_string).collect());
+    history.looks.push(Look { invoked, completed: invoked + Duration::from_millis(100), problems });
+    history
+}
+
+#[test]
+fn a_cluster_with_a_cut_off_node_must_not_be_called_healthy() {
+    assert_anomalies(&with_look(quick_failover(), 25, &[]), &[CalledHealthy]);
+    assert_anomalies(&with_look(quick_failover(), 25, &["Node 1 is cut off."]), &[]);
+    assert_anomalies(&with_look(quick_failover(), 15, &[]), &[]);
+    assert_anomalies(&with_look(quick_failover(), 30, &[]), &[]);
+}
+
+#[test]
+fn a_cluster_that_has_refused_writes_for_thirty_seconds_must_not_be_called_healthy() {
+    let refusing = || History { faults: Vec::new(), ..partition(|node, _, second| node == 2 || second < 2) };
+    assert_anomalies(&with_look(refusing(), 35, &[]), &[CalledHealthy]);
+    assert_anomalies(&with_look(refusing(), 35, &["Clients of node 1 have failed."]), &[]);
+    assert_anomalies(&with_look(refusing(), 25, &[]), &[]);
 }
 
 #[test]

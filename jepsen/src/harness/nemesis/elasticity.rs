@@ -13,6 +13,7 @@ use super::Turn;
 use super::membership::{Guest, drain, emptied_by, member};
 use crate::cluster::BOUND;
 use crate::harness::history::Effect;
+use crate::harness::operator;
 use crate::harness::testbed::retry;
 
 /// Another fault may hold a move up. The cluster completes it all the same.
@@ -100,6 +101,17 @@ pub(super) async fn lose_node(turn: &mut Turn<'_>) -> Result<Effect> {
     };
     let healed = healed.await;
     Ok(Effect { count: guest.leave(healed).await?, unit: "replicas rebuilt".into() })
+}
+
+pub(super) async fn lose_node_and_follow_advice(turn: &mut Turn<'_>) -> Result<Effect> {
+    let (testbed, guest) = (turn.testbed, Guest::join(turn).await?);
+    let repaired = async {
+        guest.take_over().await?;
+        ensure!(guest.node.kill().await, "the new node had ended by itself");
+        operator::follow_advice(testbed, &format!("Node {} in zone", guest.node.id)).await
+    };
+    let repaired = repaired.await;
+    Ok(Effect { count: guest.leave(repaired).await?, unit: "commands pasted".into() })
 }
 
 pub(super) async fn lose_log(turn: &mut Turn<'_>) -> Result<Effect> {

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use self::schedule::{Episode, Extent, Schedule, Step};
 use super::history::{Effect, Injection, Promise, Time};
 use super::testbed::Testbed;
-use super::workload;
+use super::{operator, workload};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Fault {
@@ -96,6 +96,8 @@ pub enum Fault {
     LostLog,
     /// The object store of tiered storage is unmounted
     Bucket,
+    /// A new node takes over a node's replicas, and dies for good: pasting the doctor's commands must repair that
+    Advice,
 }
 
 impl fmt::Display for Fault {
@@ -128,7 +130,7 @@ impl Fault {
             Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss | Delay => Layer::Network,
             Bucket => Layer::Bucket,
             ClockStep | ClockStrobe => Layer::Clock,
-            Membership | ShardMoves | Migrations | Resize | LostNode => Layer::Membership,
+            Membership | ShardMoves | Migrations | Resize | LostNode | Advice => Layer::Membership,
             Kill | Pause | PowerLoss | StaleMajority | BitFlip | MisdirectedWrite | LostIndex | DiskFull | DiskHang
             | DiskFailure | FsyncError | NoDescriptors | NoMemory | Rollback | LostLog => Layer::Machine,
         }
@@ -174,6 +176,7 @@ impl Fault {
             Migrations => elasticity::migrate(turn).await,
             Resize => elasticity::grow_and_shrink(turn).await,
             LostNode => elasticity::lose_node(turn).await,
+            Advice => elasticity::lose_node_and_follow_advice(turn).await,
             Bucket => bucket::unmount(turn).await,
             LostLog => elasticity::lose_log(turn).await,
         }
@@ -202,7 +205,8 @@ pub async fn run(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
 
 async fn recover(testbed: &Testbed) -> Result<()> {
     testbed.healthy().await?;
-    workload::wait_until_served(testbed).await
+    workload::wait_until_served(testbed).await?;
+    operator::wait_until_well(testbed).await
 }
 
 async fn play(testbed: &Testbed, step: Step, nth: usize, episode: &Episode) -> Result<Injection> {
