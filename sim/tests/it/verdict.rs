@@ -10,7 +10,7 @@ use braid_env::disk::sim::Survive;
 use braid_env::time::{self, Instant};
 use braid_sim::inspect;
 use braid_sim::world::Crash;
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 
 use crate::stage::{SECOND, Stage, play};
 
@@ -109,7 +109,7 @@ fn failing_puts_are_a_finding_that_names_their_stream() {
                 }
             };
             let watch = stage.await_finding(NOTICE, &["Clients of", "It affects stream s."]);
-            let Either::Left(((), _)) = select(Box::pin(watch), Box::pin(write)).await else { unreachable!() };
+            select(Box::pin(watch), Box::pin(write)).await;
             stage.hang_disks(&[1, 2, 3], false);
             stage.put(0..1).await;
             stage.await_well().await;

@@ -67,10 +67,7 @@ async fn list(client: &Client) -> (Vec<Resource>, Option<Finding>) {
         }
     }
     let hidden = resources.extract_if(.., |resource| State::new(resource) == State::Hidden).count();
-    let denied = || {
-        let finding = Finding::unexamined(SUBJECT, &format!("this key may not describe {hidden} of them"));
-        Finding { urgency: Urgency::Note, steps: Vec::new(), ..finding }
-    };
+    let denied = || unexamined::note(SUBJECT, &format!("this key may not describe {hidden} of them"));
     (resources, unlisted.or((hidden > 0).then(denied)))
 }
 

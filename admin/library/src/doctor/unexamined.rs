@@ -14,12 +14,16 @@ pub fn finding(subject: &str, why: &str) -> Finding {
     )
 }
 
-/// The same after an error. It is only a note if the cluster works, and has refused the question.
-pub fn from_error(subject: &str, error: &Error) -> Finding {
-    let mut finding = finding(subject, &error.to_string());
-    if is_out_of_reach(error) {
-        finding.urgency = Urgency::Note;
-        finding.steps.clear();
-    }
+/// It is only a note if the cluster works, and has refused the question.
+pub fn note(subject: &str, why: &str) -> Finding {
+    let mut finding = finding(subject, why);
+    finding.urgency = Urgency::Note;
+    finding.steps.clear();
     finding
+}
+
+/// The finding or the note that fits the error.
+pub fn from_error(subject: &str, error: &Error) -> Finding {
+    let why = error.to_string();
+    if is_out_of_reach(error) { note(subject, &why) } else { finding(subject, &why) }
 }

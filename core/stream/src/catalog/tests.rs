@@ -1115,7 +1115,7 @@ fn every_rule_can_be_seen_broken() {
     fn shard(catalog: &mut Catalog, index: u32) -> &mut StreamShard {
         stream(catalog).shards.get_mut(&index).unwrap()
     }
-    let corruptions: [fn(&mut Catalog); 38] = [
+    let corruptions: [fn(&mut Catalog); 39] = [
         |c| c.homes.assign(&crate::slot::SlotSet::all(), GroupId(99)),
         |c| drop(c.shard_moves.insert(StreamId(1), ShardMoves { revision: 1, hops: Hops::new() })),
         |c| c.documents = documents::with_schema().documents.into_keys().map(|key| (key, Vec::new())).collect(),
