@@ -2,11 +2,12 @@
 //!
 //! Not here: keeping a position, and following splits and merges (`consumer`, `group`).
 
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use braid_env::time::from_unix_ms;
 use braid_proto::v1;
-use braid_stream::{GroupId, SequenceNumber};
+use braid_stream::{GroupId, Offset, SequenceNumber};
 
 use crate::admin::shards::{Shard, ShardId};
 use crate::caller::{Reason, Repeat};
@@ -22,6 +23,8 @@ use crate::wire::{self, Unreadable};
 pub struct Fetched {
     /// In the shard's order. Aggregates are still [packed](Record::unpack).
     pub records: Vec<Record>,
+    /// The offsets of the lost records that came before them. An operator has accepted that loss.
+    pub gap: Option<Range<Offset>>,
     /// Continue after this number, also if there are no records. `None`: no record ever came before this position.
     pub continuation: Option<SequenceNumber>,
     /// The age of the newest of these records. Zero at the tip.
@@ -124,6 +127,7 @@ fn decode(response: v1::FetchRecordsResponse) -> Result<(RecordSlice, Fetched), 
     let event = response.event.unwrap_or_default();
     let fetched = Fetched {
         records: Vec::new(),
+        gap: wire::gap(event.gap),
         continuation: wire::sequence_number(&event.continuation_sequence_number)?,
         behind_latest: Duration::from_millis(event.millis_behind_latest),
         has_more: response.has_more,

@@ -11,6 +11,7 @@ mod resources;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use braid_env::time::{from_unix_ms, unix_ms};
@@ -233,6 +234,10 @@ pub(crate) fn sequence_number(text: &str) -> Result<Option<SequenceNumber>, Unre
         return Ok(None);
     }
     SequenceNumber::parse(text).map(Some).map_err(Unreadable::because)
+}
+
+pub(crate) fn gap(gap: Option<v1::Gap>) -> Option<Range<Offset>> {
+    gap.map(|gap| Offset(gap.first_offset)..Offset(gap.end_offset))
 }
 
 pub(crate) fn loads(wire: v1::DescribeShardLoadsResponse) -> Result<ShardLoads, Unreadable> {

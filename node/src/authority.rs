@@ -213,6 +213,15 @@ pub fn only_certificates(file: &[u8]) -> String {
     pem::encode_many(&blocks)
 }
 
+/// Whether the first certificates of two PEM files name the same issuer.
+pub fn have_same_issuer(left: &[u8], right: &[u8]) -> bool {
+    let issuer = |file: &[u8]| {
+        let first = pem::parse(only_certificates(file)).ok()?;
+        Some(parse(&first).ok()?.issuer().as_raw().to_vec())
+    };
+    issuer(left) == issuer(right)
+}
+
 /// Whether one of the `authorities` has signed a certificate of the `chain`. Both are PEM texts.
 pub fn leads_to(chain: &str, authorities: &str) -> bool {
     let authorities = pems(authorities).unwrap_or_default();

@@ -17,7 +17,7 @@ use braid_stream::ids::{NodeId, Zone};
 use braid_transport::{ClientTls, NodeTls, ServerTls, TlsError, host_of};
 use bytes::Bytes;
 
-use crate::authority::{AuthorityError, Shown, only_certificates};
+use crate::authority::{AuthorityError, Shown, have_same_issuer, only_certificates};
 use crate::config::{NodeConfig, PeerTlsFiles, TlsFiles};
 
 /// How often the files are read. That is often enough: a certificate is renewed days before the old one expires.
@@ -159,7 +159,9 @@ impl Followed {
     fn publish(&self, in_use: &CertificatesInUse) {
         let mut certificates = in_use.0.lock().expect("no panic while locked");
         if self.port == CLIENT_PORT {
-            certificates.client = only_certificates(&self.shown[0]);
+            // A renewal outlasts its CA's removal only if the same CA has signed the file for the peer port.
+            let lasts = self.used.get(4).is_none_or(|peer| have_same_issuer(&self.used[0], peer));
+            certificates.client = only_certificates(if lasts { &self.shown[0] } else { &self.used[0] });
         } else {
             certificates.peer = only_certificates(&self.shown[0]);
             certificates.authorities = only_certificates(&self.shown[2]);

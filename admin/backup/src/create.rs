@@ -98,7 +98,8 @@ pub async fn create(
     let lost = with_names(lost, &cut.catalog.state)?;
     let catalog = writer.whole(format!("{name}-catalog"), vec![cut.catalog.state]).await?;
     let backup = writer.complete(Backup::new(cut.catalog.cluster_id, taken_ms, catalog, groups)).await?;
-    if let Some(keep) = keep {
+    // An older backup may have the last copy of what this one lacks.
+    if let Some(keep) = keep.filter(|_| lost.iter().all(|lost| lost.is_accepted)) {
         writer.keep(&backup, keep).await?;
     }
     Ok(Created { backup, copied_bytes: writer.written_bytes(), lost })

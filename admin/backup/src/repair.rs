@@ -190,10 +190,18 @@ struct Copies<'a> {
 impl<'a> Copies<'a> {
     async fn list(store: &'a Store) -> Result<Copies<'a>, BackupError> {
         // This fails if there is no backup.
-        store.open(None).await?;
+        if let Err(error) = store.open(None).await
+            && !matches!(error, BackupError::Damaged { .. })
+        {
+            return Err(error);
+        }
         let mut parts = BTreeMap::<_, Vec<Part>>::new();
         for name in store.names().await? {
-            for copy in store.open(Some(&name)).await?.groups {
+            let backup = match store.open(Some(&name)).await {
+                Err(BackupError::Damaged { .. }) => continue,
+                opened => opened?,
+            };
+            for copy in backup.groups {
                 for (id, part) in copy.objects {
                     let known = parts.entry((GroupId(copy.group), id)).or_default();
                     if !known.contains(&part) {

@@ -2,7 +2,7 @@
 
 use braid_node::config::NodeConfig;
 use braid_node::restore::{Restore, RestoreError};
-use braid_node::tier::ObjectStore;
+use braid_node::tier::{ObjectError, ObjectStore};
 use braid_stream::ids::{ClusterId, GroupId};
 
 use crate::objects::{evicted, files_in_backup};
@@ -35,7 +35,7 @@ pub async fn restore(
     let cluster = cluster.unwrap_or_else(|| cluster_id::new_id(backup));
     cluster_id::check(cluster, backup)?;
     let catalog = store.catalog(backup).await?;
-    let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty());
+    let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty() || !copy.lost.is_empty());
     let bucket = if has_objects { Some(open_bucket(&config, cluster, is_first).await?) } else { None };
     let mut restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;
     if let Some(bucket) = &bucket {
@@ -51,9 +51,12 @@ pub async fn restore(
     for copy in backup.groups.iter().filter(|copy| groups.contains(&GroupId(copy.group))) {
         if let Some(folder) = bucket.as_ref().map(|bucket| bucket.folder(cluster, GroupId(copy.group))) {
             for object in &files_in_backup(store, copy, evicted(states[&GroupId(copy.group)].tier())).await? {
-                // Another replica's restore may have uploaded it.
-                if folder.download(object).await.is_err() {
-                    folder.upload(object, vec![store.object(copy, object).await?]).await?;
+                // Another replica's restore may have uploaded it. What a cluster with this id has claimed is never replaced.
+                match folder.download(object).await {
+                    Ok(_) => {}
+                    Err(error @ ObjectError::Unavailable(_)) => return Err(error.into()),
+                    Err(error) if folder.is_claimed(object).await? => return Err(error.into()),
+                    Err(_) => folder.upload(object, vec![store.object(copy, object).await?]).await?,
                 }
             }
         }

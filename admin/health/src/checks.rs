@@ -147,6 +147,7 @@ fn summary(check: HealthCheck, failure: &Failure<'_>) -> String {
         HealthCheck::Load => format!("Clients have overloaded {nodes} for {lasted}: {cause}"),
         HealthCheck::Progress => format!("{} has not advanced for {lasted}", capital(&cause)),
         HealthCheck::Limits => format!("A limit of {groups} is nearly used up: it has {cause}"),
+        HealthCheck::Settings => format!("The settings of {nodes} don't fit the cluster: {cause}"),
         _ => format!("A check that this program does not know fails on {nodes}: {cause}"),
     }
 }
@@ -176,6 +177,7 @@ fn meaning(facts: &Facts, check: HealthCheck, failure: &Failure<'_>) -> (Urgency
             (Urgency::Soon, "Other changes wait for it. A sealed shard takes no writes until it has moved.")
         }
         HealthCheck::Limits => (Urgency::Soon, "When it is used up, new ones are refused, for all accounts."),
+        HealthCheck::Settings => (Urgency::Soon, "If it starts with an empty disk, it founds a second cluster."),
         _ => (Urgency::Soon, "Reads or writes may fail there."),
     };
     (urgency, impact.into())
@@ -210,6 +212,13 @@ fn steps(check: HealthCheck, failure: &Failure<'_>) -> Vec<Step> {
         HealthCheck::Limits => vec![Step::manual(
             "Reuse the names of producers, and delete what nobody needs. Deleting a stream deletes its records.",
         )],
+        HealthCheck::Settings => vec![
+            Step::run("Print the new [[cluster]] list. With three copies, this changes nothing:", "braid cluster replicate"),
+            Step::run(
+                format!("Put the list into the configuration of node {node}. Then restart it, on its machine:"),
+                format!("braid safe-to-stop {node} && systemctl restart braid"),
+            ),
+        ],
         _ => vec![others_first, log, restart],
     }
 }
@@ -225,11 +234,11 @@ fn recover_records(stream: Option<&str>) -> Vec<Step> {
         Step::run("Find all lost objects:", "braid cluster check-bucket --deep"),
         Step::run(
             "Put them back from a backup. This deletes nothing:",
-            "braid storage repair BACKUP_DIR --config NODE_CONFIG",
+            "braid storage repair BACKUP_DIR --deep --config NODE_CONFIG",
         ),
         Step::run(
-            "If no backup has them, let readers go on after the gap. This gives up these records for good:",
-            format!("braid storage accept-loss {stream}"),
+            "If no backup has them, let readers skip these records. This deletes nothing, and --undo takes it back:",
+            format!("braid storage accept-loss --deep {stream}"),
         ),
         Step::run("If the error names no object, follow docs/operate/verify.md:", "braid cluster verify"),
     ]

@@ -182,7 +182,8 @@ fn more_space(facts: &Facts, id: NodeId, disk: Disk) -> Vec<Step> {
             "Keep less of a large stream on the disks. This deletes no records: they stay readable in the object store:",
             "braid stream update STREAM --local-retention 0s",
         );
-        steps.splice(..0, [uploads, evict]);
+        let resume = Step::run("If uploads are turned off, resume them:", "braid storage on");
+        steps.splice(..0, [uploads, resume, evict]);
     } else {
         steps.push(Step::run(
             "Or shorten the retention of a large stream, or delete streams that nobody needs. This deletes records, and \

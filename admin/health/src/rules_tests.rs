@@ -267,7 +267,7 @@ const REPLICAS: &[Row] = &[
     (
         "two nodes report the same lost records",
         |facts| (1..=2).for_each(|node| facts.report(node).inconsistencies = vec!["Raft group 1: lost".into()]),
-        &[(Soon, &["Raft group 1: lost.", "braid cluster verify"])],
+        &[(Now, &["Raft group 1: lost.", "braid cluster verify"])],
     ),
     (
         "a replica is too old",

@@ -20,7 +20,8 @@ use crate::units::time::parse_duration;
 /// The short form of `braid doctor`, by the same rules, for scripts and for a
 /// screen on the wall. `braid doctor` also says what each problem means for your
 /// records, and every step that fixes it. Only the doctor examines pipelines,
-/// devices, load and limits: they must not hold up a rolling upgrade.
+/// devices, backups, users, budgets, load and limits: they must not hold up a
+/// rolling upgrade.
 ///
 /// HEALTHY: nothing is wrong. AT RISK: records are written and read, but one more
 /// failure, or some time, may change that. FAILING: some records can't be written

@@ -170,10 +170,15 @@ impl NodeFile<'_> {
         }
         text += "\n# The initial members: the same on every node.\n";
         for Founder { id, zone, peer, client } in self.founders {
-            text += &format!("[[cluster]]\nid = {id}\nzone = {zone:?}\npeer = {peer:?}\nclient = {client:?}\n");
+            text += &member_table(*id, zone, peer, client);
         }
         text
     }
+}
+
+/// One entry of a configuration's `[[cluster]]` list.
+pub fn member_table(id: u64, zone: &str, peer: &str, client: &str) -> String {
+    format!("[[cluster]]\nid = {id}\nzone = {zone:?}\npeer = {peer:?}\nclient = {client:?}\n")
 }
 
 pub fn at(path: &Path, why: &dyn Display) -> Failure {

@@ -10,6 +10,7 @@ use braid_client::{Client, ClusterStatus, GroupId, NodeId, ReplicaMove};
 use serde_json::json;
 
 use super::members::{group_name, move_json};
+use super::node_files::member_table;
 use crate::exit::Failure;
 use crate::output::{Format, note, print_json, print_line};
 
@@ -57,7 +58,17 @@ pub async fn run(client: &Client, args: Replicate, format: Format) -> Result<(),
         follow(client, format).await?;
     }
     note(format, "Every Raft group has three replicas in three zones. Give your clients the addresses of all nodes.");
+    note(format, &members_advice(&client.cluster_status().await?));
     Ok(())
+}
+
+/// A node whose list has only itself founds a new cluster whenever its disk is empty.
+fn members_advice(status: &ClusterStatus) -> String {
+    let mut advice = "If the [[cluster]] list of the first node has no other, replace it with this one, and restart that node:\n".to_owned();
+    for node in status.nodes.iter().filter(|node| node.groups.contains(&GroupId::CATALOG)) {
+        advice += &format!("\n{}", member_table(node.id.0, &node.zone, &node.peer_address, &node.client_address));
+    }
+    advice
 }
 
 /// Whether the catalog gives each group one replica.

@@ -66,6 +66,12 @@ const ASKING: &[&[&str]] = &[
     &["cluster", "state"],
     &["cluster", "storage"],
     &["cluster", "check-bucket"],
+    &["cluster", "replicate"],
+    &["cluster", "replace-ca", "/nowhere"],
+    &["cluster", "rotate-key", "/nowhere.key"],
+    &["storage", "accept-loss", "s"],
+    &["storage", "off"],
+    &["storage", "on"],
     &["cluster", "verify"],
     &["cluster", "accept-time"],
     &["cluster", "upgrade"],
@@ -249,6 +255,8 @@ const CASES: &[(&[&str], i32, &str)] = &[
     (&["generate", "-", "--rate", "1000", "--duration", "10ms"], 0, ""),
     (&["backup", "list", "/nowhere/at/all"], 1, "/nowhere/at/all"),
     (&["backup", "verify", "/nowhere/at/all"], 1, "/nowhere/at/all"),
+    (&["storage", "purge", "nonsense"], 2, "nonsense"),
+    (&["storage", "repair", "/nowhere/at/all", "--config", "/nowhere.toml"], 2, "/nowhere.toml"),
     (&["restore", "/nowhere/at/all"], 2, "node_id is not set"),
 ];
 

@@ -138,7 +138,7 @@ impl Site {
         let log = fs::File::options().create(true).append(true).open(folder.join("log")).unwrap();
         let mut node = command(BRAID);
         node.args(
-            "node --memory-bytes 1GiB --disk-reserve-bytes 0 --data-groups 2 --segment-bytes 4MiB --config".split(' '),
+            "node --memory-bytes 1GiB --disk-reserve-bytes 0 --data-groups 2 --segment-bytes 32MiB --config".split(' '),
         );
         self.nodes.insert(id, node.arg(folder.join("node.toml")).stdout(Stdio::null()).stderr(log).spawn().unwrap());
     }
@@ -216,7 +216,18 @@ fn one_node_grows_into_a_replicated_cluster_that_outlives_it() {
 
     operator.until_ok("cluster replicate --no-wait");
     operator.until_ok("backup create midway");
-    operator.ok("cluster replicate");
+    let advice = said(&operator.run("cluster replicate"));
+    operator.until("doctor", |output| said(output).contains("founds a second cluster"));
+    let config = dir.path().join("orders/node-1/node.toml");
+    let old = fs::read_to_string(&config).unwrap();
+    let list = |text: &str| text.find("\n[[cluster]]").unwrap();
+    fs::write(&config, format!("{}{}", &old[..list(&old)], &advice[list(&advice)..])).unwrap();
+    site.restart(1);
+    site.kill(1);
+    fs::remove_dir_all(dir.path().join("orders/node-1/data")).unwrap();
+    site.start(1);
+    let log = || fs::read_to_string(dir.path().join("orders/node-1/log")).unwrap();
+    operator.until("node list", |_| log().contains("new id"));
     site.kill(1);
     site.takes_writes();
     // The first node is lost for good, and its successor joins through the others.
@@ -264,6 +275,7 @@ fn the_clusters_key_is_rotated_and_no_node_uses_it_early() {
     let id = key.split_once(':').unwrap().0;
     assert!(operator.until_step(ROTATE, "renew", &[]).contains(id));
     operator.refused(&format!("{ROTATE} --continue"), id);
+    operator.refused(&format!("{ROTATE} --begin"), "no new key was made");
     operator.ok(&format!("access key delete {id}"));
     operator.until_step(ROTATE, "retire", &[]);
     operator.ok(&format!("{ROTATE} --continue"));
@@ -297,6 +309,9 @@ fn the_ca_is_replaced_and_no_step_is_taken_early() {
         operator.until_step(REPLACE, next, &[]);
         if next == "switch" {
             operator.refused(&format!("{proceed} --ca old.pem"), "locked out");
+        }
+        if next == "retire" {
+            operator.refused(&format!("{REPLACE} --begin"), "no new CA was made");
         }
         operator.ok(&proceed);
     }

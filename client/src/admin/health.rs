@@ -51,4 +51,6 @@ pub enum HealthCheck {
     Progress,
     /// No limit that all accounts share is used above 80 %.
     Limits,
+    /// Its settings fit the cluster as it is now.
+    Settings,
 }

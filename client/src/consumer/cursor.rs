@@ -3,6 +3,8 @@
 //! Owns one shard's position. Pure. Its invariant: records are delivered in the shard's order, each at most once, and
 //! gaps are counted. Offsets are dense, so a record that was trimmed before it could be read leaves a visible gap.
 
+use std::ops::Range;
+
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::{Offset, SequenceNumber};
 
@@ -29,6 +31,14 @@ impl Cursor {
             Position::TrimHorizon | Position::Latest | Position::AtTimestamp(_) => None,
         };
         Cursor { position, next }
+    }
+
+    /// Passes over lost records that a node has named. Returns how many records are newly missed.
+    pub fn skip(&mut self, gap: Option<Range<Offset>>) -> u64 {
+        let Some(gap) = gap else { return 0 };
+        let next = self.next.unwrap_or(gap.start);
+        self.next = Some(next.max(gap.end));
+        gap.end.0.saturating_sub(next.0)
     }
 
     /// Takes records from a node's answer. Drops those already delivered and counts the missing ones.
@@ -130,6 +140,13 @@ mod tests {
         assert_eq!(cursor.missed_at_the_end(), 0);
         cursor.continue_after(Some(number(9)));
         assert_eq!(cursor.missed_at_the_end(), 4);
+    }
+
+    #[test]
+    fn a_named_gap_is_counted_once_even_at_the_start() {
+        let mut cursor = Cursor::new(Position::TrimHorizon);
+        assert_eq!([(); 2].map(|()| cursor.skip(Some(Offset(2)..Offset(7)))), [5, 0]);
+        assert_eq!(cursor.accept(records(&[7])).missed, 0);
     }
 
     #[test]

@@ -244,7 +244,7 @@ pub struct Record {
 pub struct ShardRecords {
     /// The shard.
     pub shard: ShardId,
-    /// In the shard's order. Empty only with `end_of_shard`, or from a [`ShardReader`](crate::ShardReader).
+    /// In the shard's order. Empty only with `end_of_shard`, after an accepted loss, or from a [`ShardReader`](crate::ShardReader).
     pub records: Vec<Record>,
     /// The age of the newest of these records when the node answered. Zero at the tip.
     pub behind_latest: Duration,

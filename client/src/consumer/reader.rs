@@ -221,10 +221,11 @@ impl Reader {
         let ended = event.end_of_shard || !event.child_shards.is_empty();
         let children = self.children(event.child_shards)?;
         let place = wire::sequence_number(&event.continuation_sequence_number).map_err(|e| self.unreadable(&e))?;
+        let lost = self.cursor.skip(wire::gap(event.gap));
         if records.is_empty() {
             self.cursor.continue_after(place);
         }
-        let handed = self.hand_over(records, event.millis_behind_latest, ended.then_some(&children)).await;
+        let handed = self.hand_over(lost, records, event.millis_behind_latest, ended.then_some(&children)).await;
         self.cursor.continue_after(place);
         self.is_positioned(self.cursor.position());
         handed?;
@@ -283,7 +284,8 @@ impl Reader {
                 Ok(records) => records,
                 Err(why) => return self.unreadable(&why),
             };
-            if let Err(pause) = self.hand_over(records, behind, ended.then_some(&children)).await {
+            let lost = self.cursor.skip(wire::gap(answer.gap));
+            if let Err(pause) = self.hand_over(lost, records, behind, ended.then_some(&children)).await {
                 return pause;
             }
             drop(permit);
@@ -322,15 +324,16 @@ impl Reader {
     }
 
     /// Hands records to the application; at the end of the shard also the children that follow. Waits while the
-    /// application's buffer is full.
+    /// application's buffer is full. `lost` records came before them.
     async fn hand_over(
         &mut self,
+        lost: u64,
         records: Vec<Record>,
         millis_behind_latest: u64,
         ended: Option<&Vec<ChildShard>>,
     ) -> Result<(), Pause> {
         let accepted = self.cursor.accept(records);
-        if accepted.records.is_empty() && ended.is_none() {
+        if accepted.records.is_empty() && lost == 0 && ended.is_none() {
             return Ok(());
         }
         // The consumer may not be open yet, and nobody takes records before. So say now where it starts.
@@ -345,7 +348,7 @@ impl Reader {
             shard: self.shard,
             records,
             behind_latest: Duration::from_millis(millis_behind_latest),
-            missed: accepted.missed + ended.map_or(0, |_| self.cursor.missed_at_the_end()),
+            missed: lost + accepted.missed + ended.map_or(0, |_| self.cursor.missed_at_the_end()),
             end_of_shard: ended.is_some(),
             children: ended.into_iter().flatten().map(|child| child.id).collect(),
             reading: 0,

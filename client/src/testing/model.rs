@@ -291,6 +291,7 @@ impl State {
         let event = v1::SubscribeToShardEvent {
             records,
             encoded: None,
+            gap: None,
             continuation_sequence_number: shard.continuation(next),
             // This is at least 1 while records are left, because 0 means the tip.
             millis_behind_latest: left as u64,

@@ -241,6 +241,7 @@ impl Braid for FakeNode {
         let (read, next) = state.read(self.node, stream, shard, from, limit)?;
         Ok(Response::new(v1::GetRecordsResponse {
             records: read.records,
+            gap: None,
             next_shard_iterator: if read.end_of_shard { String::new() } else { format!("{next}@{shard}@{stream}") },
             millis_behind_latest: read.millis_behind_latest,
             child_shards: read.child_shards,

@@ -73,20 +73,24 @@ impl Watcher {
     /// Checks now, and then regularly.
     pub async fn run(self, connection: Connection, destination: Destination) -> Infallible {
         loop {
-            let checked = match connect(&connection, &destination).await {
-                Ok((client, stream)) => self.check(&client, &stream).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = checked {
+            if let Err(error) = self.ask(&connection, &destination).await {
                 debug!("can't ask which cluster has {destination}: {error}");
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
     }
 
+    async fn ask(&self, connection: &Connection, destination: &Destination) -> Result<(), Failure> {
+        self.note_answer(&destination.to_string(), ask(connection, destination).await?).await
+    }
+
     /// Notes which cluster has the stream. The note is durable on return.
     pub async fn check(&self, client: &Client, stream: &str) -> Result<(), Failure> {
-        let Some(cluster) = client.cluster_id(stream).await? else { return Ok(()) };
+        self.note_answer(stream, client.cluster_id(stream).await?).await
+    }
+
+    async fn note_answer(&self, stream: &str, cluster: Option<String>) -> Result<(), Failure> {
+        let Some(cluster) = cluster else { return Ok(()) };
         let watcher = self.clone();
         let stream = stream.to_owned();
         Ok(tokio::task::spawn_blocking(move || watcher.note(&stream, &cluster)).await??)
@@ -96,13 +100,14 @@ impl Watcher {
         let _writing = self.writing.lock().expect("no panic while locked");
         let earlier = self.journal.note()?;
         let note = Note::after(earlier.as_ref(), cluster);
-        if Some(&note) == earlier.as_ref() {
+        let awaits_stream = earlier.is_none() && cluster == NO_STREAM;
+        if awaits_stream || Some(&note) == earlier.as_ref() {
             return Ok(());
         }
         self.journal.write_note(&note)?;
         if note.gap().is_some() {
             warn!(
-                "lines may be missing: stream {stream} is now in cluster {cluster}, and a restore loses the lines that were sent \
+                "lines may be missing: the cluster of {stream} is now {cluster}, and a restore loses the lines that were sent \
                  after its backup; see `braid agent status`"
             );
             self.metrics.gaps.increment(1);

@@ -143,6 +143,7 @@ fn checks(context: &Context) -> Vec<Job<'_>> {
         Job::new("check that records can be read", EveryReplica, seconds(10), |group| prober.read_records(GroupId(group))),
         Job::new("check the object store", EveryNode, When::Once, |_| prober.watch_bucket(catalog, groups)),
         Job::new("move leaderships to the object store's users", GroupLeader, seconds(2), give_way),
+        Job::new("move the catalog to the object store's users", CatalogLeader, seconds(2), move |_| give_way(GroupId::CATALOG.0)),
     ]
 }
 

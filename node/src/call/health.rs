@@ -29,11 +29,13 @@ pub enum Check {
     Progress,
     /// No limit that all accounts share is nearly used up.
     Limits,
+    /// Its settings fit the cluster as it is now.
+    Settings,
 }
 
 impl Check {
     /// Each check with its label in the metrics.
-    pub const ALL: [(Check, &str); 11] = [
+    pub const ALL: [(Check, &str); 12] = [
         (Check::Probes, "probes"),
         (Check::Disk, "disk"),
         (Check::Commit, "commit"),
@@ -45,6 +47,7 @@ impl Check {
         (Check::Load, "load"),
         (Check::Progress, "progress"),
         (Check::Limits, "limits"),
+        (Check::Settings, "settings"),
     ];
 }
 

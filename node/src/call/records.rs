@@ -1,11 +1,12 @@
 //! What writing and reading return.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::pin::Pin;
 
 use braid_probe::{Bug, planted};
 use braid_stream::hash::{HashKey, HashRange};
-use braid_stream::ids::ShardId;
+use braid_stream::ids::{Offset, ShardId};
 use braid_stream::iterator::IteratorKind;
 use braid_stream::name::{ProducerName, StreamName};
 use braid_stream::producer::{Bookmark, Epoch, Receipt};
@@ -174,6 +175,8 @@ pub struct Begun {
 pub struct Read {
     /// In shard order.
     pub records: StoredRecords,
+    /// The records before them whose loss is accepted.
+    pub gap: Option<Range<Offset>>,
     /// The next iterator; or, at the end of a closed shard, the shards that continue it.
     pub next: Result<String, Vec<Child>>,
     /// How far the reader is behind the tip, in milliseconds.
@@ -195,6 +198,8 @@ pub struct Child {
 pub struct Event {
     /// In shard order; empty in a sign of life.
     pub records: StoredRecords,
+    /// The records before them whose loss is accepted.
+    pub gap: Option<Range<Offset>>,
     /// Resume after this sequence number; `None` while the shard has never had a record.
     pub continuation: Option<SequenceNumber>,
     /// How far the subscriber is behind the tip, in milliseconds.

@@ -280,13 +280,17 @@ impl Membership {
     ///
     /// A single contact may be gone, and its address may belong to some other cluster's node now. So one contact of this
     /// node's own cluster is enough to go on. If there is none, and not all contacts have answered, this node waits a while
-    /// for the others.
+    /// for the others. A sole founder that has lost its disk is no such proof, so then the other known nodes count too.
     async fn look_around(&self, directory: &Directory) -> Result<(), JoinError> {
-        let others: Vec<_> = self.contacts.iter().filter(|s| s.node != self.local.node).collect();
+        let peers = if self.contacts.len() == 1 { self.snapshot().peers } else { Vec::new() };
+        let contacts = self.contacts.iter().map(|contact| (contact.node, &contact.peer_address));
+        let known = contacts.chain(peers.iter().map(|peer| (peer.node, &peer.peer_address)));
+        let others: BTreeSet<&String> =
+            known.filter(|(node, _)| *node != self.local.node).map(|(_, address)| address).collect();
         let (mine, since) = (directory.me().cluster, Instant::now());
         loop {
             // No answer proves nothing. Don't wait long for one: the cluster may need this node now.
-            let asked = others.iter().map(|s| time::timeout(LOOK_AROUND, self.hello(&s.peer_address)));
+            let asked = others.iter().map(|address| time::timeout(LOOK_AROUND, self.hello(address)));
             let replies: Vec<HelloReply> = join_all(asked).await.into_iter().filter_map(|it| it.ok()?.ok()).collect();
             replies.iter().for_each(|it| self.warn(&it.objections));
             let cluster = |it: &HelloReply| it.me.as_ref().map(|me| me.cluster_id.clone()).unwrap_or_default();

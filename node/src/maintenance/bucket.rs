@@ -10,10 +10,9 @@ use super::relocate::AFTER_FAILURE;
 use crate::peer::Health;
 use crate::replication::{Groups, Transfer};
 
-/// As the leader of a data group: offers the leadership to each other voter, until one accepts.
+/// As a group's leader: offers the leadership to each other voter, until one accepts.
 pub async fn give_way(groups: &Groups, health: &Health, group: GroupId) {
-    let Some(handle) = groups.get(group) else { return };
-    let replica = handle.replica();
+    let Some(replica) = groups.replica(group) else { return };
     let status = replica.status().replica;
     // A node with worse links would hand the leadership back.
     let connectivity = health.connectivity(Instant::now());

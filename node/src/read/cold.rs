@@ -110,7 +110,13 @@ impl GroupReader {
         Ok(found.map(|(first, time_ms)| Located { first, time_ms }))
     }
 
-    /// The same for many shards, cheaply, and perhaps some seconds too early. `None` also where a lookup fails or is late.
+    /// Looks for this group's first record of the shard since a time, and notes a failure as a read does.
+    pub async fn try_time(&self, shard: ShardId, ms: u64) -> Result<(), ReadError> {
+        let found = self.locate_here(shard, Position::Time(ms), Precision::Slice).await;
+        found.map(drop).inspect_err(|error| self.unreadable.note(self.group.id(), shard, Position::Time(ms), error))
+    }
+
+    /// Like [`GroupReader::locate_here`] for many shards, cheaply, and perhaps some seconds too early. `None` also where a lookup fails or is late.
     pub(super) async fn estimate_here(&self, positions: &[(ShardId, Position)]) -> Vec<Option<Located>> {
         let (deadline, mut failed, mut found) = (Instant::now() + WAIT, BTreeSet::new(), vec![None; positions.len()]);
         for (nth, &(shard, position)) in positions.iter().enumerate() {

@@ -178,7 +178,7 @@ impl GroupReader {
     pub async fn serve_home(&self, request: &FormerRequest, memory: &Part) -> Result<FormerReply, ReadError> {
         match *request {
             FormerRequest::Locate(ref positions) => {
-                let found = positions.iter().map(|&(shard, position)| self.locate_for_home(shard, position));
+                let found = positions.iter().map(|&(shard, position)| self.locate_here(shard, position, Precision::Slice));
                 try_join_all(found).await.map(FormerReply::Located)
             }
             FormerRequest::Estimate(ref positions) => Ok(FormerReply::Located(self.estimate_here(positions).await)),
@@ -186,24 +186,12 @@ impl GroupReader {
                 let budget = Budget { time, ..Budget::of(records, bytes.min(PAGE_BYTES), memory) };
                 let extent = || self.stored_extent(shard, from, end);
                 let chunk = self.read_with(extent, from, budget, &mut Lookahead::default()).await?;
-                let first = Offset(chunk.next.0 - chunk.records.len() as u64);
-                if first > from {
-                    return Ok(FormerReply::GivenUp(first));
+                if let Some(gap) = chunk.gap {
+                    return Ok(FormerReply::GivenUp(gap.end));
                 }
                 Ok(FormerReply::Read(chunk.records.runs().iter().map(|run| (run.arrival_ms, run.encode())).collect()))
             }
         }
-    }
-
-    /// If the shard's last records here are lost, a time among them leads to their end.
-    async fn locate_for_home(&self, shard: ShardId, position: Position) -> Result<Option<Located>, ReadError> {
-        let found = self.locate_here(shard, position, Precision::Slice).await?;
-        let (None, Position::Time(time_ms)) = (found, position) else { return Ok(found) };
-        Ok(self.group.state(|group| {
-            let may_be_lost =
-                group.tier().losses.contains_key(&shard.stream) && group.may_have_evicted(shard, position);
-            may_be_lost.then(|| Located { first: group.tier().evicted(shard), time_ms })
-        }))
     }
 
     /// The shard as if it ended at `end`. Fails if retention has passed `from`: the home then knows where to continue.

@@ -17,6 +17,7 @@ pub mod subscribe;
 pub mod unreadable;
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -173,6 +174,8 @@ impl From<LogError> for ReadError {
 pub struct Chunk {
     /// In offset order.
     pub records: StoredRecords,
+    /// The records before them whose loss is accepted.
+    pub gap: Option<Range<Offset>>,
     /// The offset to read next.
     pub next: Offset,
     /// Whether `next` is the shard's current end.
@@ -337,7 +340,7 @@ impl GroupReader {
                 ReadError::Damaged { .. } if !again => reachable!(Mark::ReadAgain),
                 ReadError::Damaged { why, segment } => return Err(self.damaged(why, segment).await),
                 failed => {
-                    self.unreadable.note(self.group.id(), extent.shard.id, from, &failed);
+                    self.unreadable.note(self.group.id(), extent.shard.id, Position::Offset(from), &failed);
                     return Err(failed);
                 }
             }
@@ -387,7 +390,8 @@ impl GroupReader {
         let at_tip = gathered.next >= extent.shard.next;
         let ended = extent.ended(gathered.next);
         let Gathered { records, next, held, .. } = gathered;
-        Ok(Chunk { records, next, at_tip, ended, held })
+        let gap = Some(from..Offset(next.0 - records.len() as u64)).filter(|gap| !gap.is_empty());
+        Ok(Chunk { records, gap, next, at_tip, ended, held })
     }
 
     async fn scan_index(&self, shard: ShardId, from: Offset, limit: usize) -> Result<Vec<IndexEntry>, IndexError> {

@@ -10,6 +10,7 @@
 //!                                   └─ nothing ─▶ wait: shard changed │ 5 s ─▶ sign of life
 //! ```
 
+use std::ops::Range;
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
@@ -45,6 +46,8 @@ const NO_ROOM: Duration = Duration::from_millis(100);
 pub struct Event {
     /// In offset order; empty in a sign of life.
     pub records: StoredRecords,
+    /// The records before them whose loss is accepted.
+    pub gap: Option<Range<Offset>>,
     /// Continue after this sequence number; `None` while the shard never had a record.
     pub continuation: Option<SequenceNumber>,
     /// How far the reader is behind the tip, in milliseconds.
@@ -156,7 +159,7 @@ impl Subscription {
                 }
             };
             self.lookahead.shrink(chunk.next);
-            if !chunk.records.is_empty() || chunk.ended.is_some() {
+            if !chunk.records.is_empty() || chunk.gap.is_some() || chunk.ended.is_some() {
                 self.wait_for_pace(chunk.records.size()).await;
                 return Some(Ok(self.deliver(chunk).await));
             }
@@ -214,6 +217,6 @@ impl Subscription {
         self.continuation = chunk.records.last_number().or(self.continuation);
         let behind_ms = chunk.behind_ms(self.clock.now_ms());
         self.unread.hold(chunk.held);
-        Event { continuation: self.continuation, behind_ms, ended: chunk.ended, records: chunk.records }
+        Event { continuation: self.continuation, behind_ms, ended: chunk.ended, records: chunk.records, gap: chunk.gap }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use braid_env::time::Instant;
-use braid_stream::ids::{GroupId, Offset, ShardId, StreamId};
+use braid_stream::{GroupId, Position, ShardId, StreamId};
 
 use super::ReadError;
 use crate::tier::ObjectError;
@@ -25,7 +25,7 @@ pub struct Unreadable(Mutex<BTreeMap<GroupId, BTreeMap<StreamId, FailedRead>>>);
 #[derive(Clone, Debug)]
 pub struct FailedRead {
     pub shard: ShardId,
-    pub offset: Offset,
+    pub position: Position,
     pub cause: String,
     /// Whether the read would fail on every replica, and at any later time.
     pub is_lost: bool,
@@ -35,7 +35,7 @@ pub struct FailedRead {
 
 impl Unreadable {
     /// Lists the position, unless the error says nothing about its records.
-    pub fn note(&self, group: GroupId, shard: ShardId, offset: Offset, error: &ReadError) {
+    pub fn note(&self, group: GroupId, shard: ShardId, position: Position, error: &ReadError) {
         let is_lost = match error {
             ReadError::Lost { .. } | ReadError::Object(ObjectError::Lost { .. }) => true,
             ReadError::Former { is_corrupt, .. } => *is_corrupt,
@@ -53,7 +53,7 @@ impl Unreadable {
         let mut groups = self.lock();
         let streams = groups.entry(group).or_default();
         if let Some(known) = streams.get_mut(&shard.stream).filter(|known| known.is_lost || !is_lost) {
-            if (known.shard, known.offset) == (shard, offset) {
+            if (known.shard, known.position) == (shard, position) {
                 known.last_failure = now;
             }
             return;
@@ -61,7 +61,7 @@ impl Unreadable {
         let listed = streams.values().filter(|known| known.is_lost == is_lost).count();
         if listed < if is_lost { LOST_MAX } else { OTHERS_MAX } {
             let cause = error.to_string();
-            let failed = FailedRead { shard, offset, cause, is_lost, first_failure: now, last_failure: now };
+            let failed = FailedRead { shard, position, cause, is_lost, first_failure: now, last_failure: now };
             streams.insert(shard.stream, failed);
         }
     }
@@ -99,8 +99,8 @@ mod tests {
     #[tokio::test]
     async fn an_outage_neither_hides_lost_records_nor_lists_every_stream() {
         let unreadable = Unreadable::default();
-        let note = |stream, offset, error: &ReadError| {
-            unreadable.note(GroupId(1), ShardId { stream: StreamId(stream), index: 0 }, Offset(offset), error);
+        let note = |stream, ms, error: &ReadError| {
+            unreadable.note(GroupId(1), ShardId { stream: StreamId(stream), index: 0 }, Position::Time(ms), error);
         };
         let outage = ReadError::Object(ObjectError::not_configured());
         note(0, 1, &outage);
@@ -110,8 +110,8 @@ mod tests {
         note(61, 3, &ReadError::NoRoom);
 
         let (lost, others): (Vec<_>, Vec<_>) = unreadable.all().into_iter().partition(|(_, failed)| failed.is_lost);
-        let lost = Vec::from_iter(lost.iter().map(|(_, failed)| (failed.shard.stream.0, failed.offset.0)));
-        assert_eq!(lost, [(0, 7), (60, 3)]);
+        let lost = Vec::from_iter(lost.iter().map(|(_, failed)| (failed.shard.stream.0, failed.position)));
+        assert_eq!(lost, [(0, Position::Time(7)), (60, Position::Time(3))]);
         assert_eq!(others.len(), OTHERS_MAX);
     }
 }

@@ -61,6 +61,13 @@ pub enum Lookup {
     GivenUp { end: Offset },
 }
 
+/// The first readable block at or after a position.
+struct Found {
+    block: Option<BlockRef>,
+    /// Whether an accepted loss lies between the position and the block.
+    follows_loss: bool,
+}
+
 /// One shard's evicted records in one group.
 #[derive(Clone)]
 pub struct ColdShard {
@@ -72,12 +79,21 @@ pub struct ColdShard {
 
 impl ColdShard {
     /// The first slice or step with a record at or after `position`.
+    ///
+    /// Nobody knows the times of lost records. So a time among them leads to the first: a reader is told of them all, and retention
+    /// removes none early.
     pub async fn locate(&self, position: Position, precision: Precision) -> Result<Option<Span>, ObjectError> {
-        let block = match position {
+        let found = match position {
             Position::Offset(offset) => self.find_offset(offset).await?,
             Position::Time(ms) => self.find_time(ms).await?,
         };
-        let Some(block) = block else { return Ok(None) };
+        if let Position::Time(ms) = position
+            && found.follows_loss
+            && let Some(gap) = self.gap_before(found.block.as_ref(), ms).await?
+        {
+            return Ok(Some(gap));
+        }
+        let Some(block) = found.block else { return Ok(None) };
         let span = block.span();
         let is_first = match position {
             Position::Offset(offset) => offset <= span.first,
@@ -115,21 +131,41 @@ impl ColdShard {
                 if offsets.is_empty() {
                     return;
                 }
-                let Ok(Some(block)) = cold.find_offset(offsets.start).await else { return };
+                let Ok(Found { block: Some(block), .. }) = cold.find_offset(offsets.start).await else { return };
                 offsets.start = block.span().end;
                 drop(cold.tiering.cache.frame(&cold.folder, (block.object, block.index, block.nth), true));
             }
         });
     }
 
-    /// The first block with a record at or after `offset`.
-    async fn find_offset(&self, mut offset: Offset) -> Result<Option<BlockRef>, ObjectError> {
+    async fn find_offset(&self, start: Offset) -> Result<Found, ObjectError> {
+        let mut offset = start;
         loop {
             match self.look_up(offset).await? {
-                Lookup::Found(block) => return Ok(block),
+                Lookup::Found(block) => return Ok(Found { block, follows_loss: offset > start }),
                 Lookup::GivenUp { end } => offset = end,
             }
         }
+    }
+
+    /// The given-up records that end at the block, or else where the evicted ones end. They get the time `ms`.
+    async fn gap_before(&self, block: Option<&BlockRef>, ms: u64) -> Result<Option<Span>, ObjectError> {
+        let (mut candidates, evicted) = self.group.state(|state| {
+            let trimmed = state.stored_shard(self.shard).map_or(0, |shard| shard.trimmed.0);
+            (trimmed.max(state.first_appended(self.shard).0)..0, state.tier().evicted(self.shard))
+        });
+        let end = block.map_or(evicted, |block| block.span().first);
+        candidates.end = end.0;
+        while !candidates.is_empty() {
+            let middle = candidates.start.midpoint(candidates.end);
+            match self.look_up(Offset(middle)).await {
+                Ok(Lookup::GivenUp { end: gap_end }) if gap_end >= end => candidates.end = middle,
+                Ok(_) | Err(ObjectError::Lost { .. }) => candidates.start = middle + 1,
+                Err(error) => return Err(error),
+            }
+        }
+        let first = Offset(candidates.start);
+        Ok((first < end).then_some(Span { shard: self.shard.index, first, end, first_ms: ms, last_ms: ms }))
     }
 
     pub async fn look_up(&self, offset: Offset) -> Result<Lookup, ObjectError> {
@@ -176,30 +212,34 @@ impl ColdShard {
         })
     }
 
-    async fn find_time(&self, ms: u64) -> Result<Option<BlockRef>, ObjectError> {
-        let Some(object) = self.first_object_since(ms).await? else { return Ok(None) };
+    async fn find_time(&self, ms: u64) -> Result<Found, ObjectError> {
+        let (object, follows_loss) = self.first_object_since(ms).await?;
+        let Some(object) = object else { return Ok(Found { block: None, follows_loss }) };
         let index = self.index(object).await?;
-        match self.block_in(object, &index, Position::Time(ms)) {
-            Some(block) => Ok(Some(block)),
-            None => self.find_offset(index.ends.of(self.shard.index)).await,
-        }
+        let found = match self.block_in(object, &index, Position::Time(ms)) {
+            Some(block) => Found { block: Some(block), follows_loss },
+            None => self.find_offset(index.ends.of(self.shard.index)).await?,
+        };
+        Ok(Found { follows_loss: follows_loss || found.follows_loss, ..found })
     }
 
-    /// The first object with a record that arrived at `ms` or later, and that is not wholly given up.
-    async fn first_object_since(&self, ms: u64) -> Result<Option<Object>, ObjectError> {
+    /// The first object with a record that arrived at `ms` or later, and that is not wholly given up. Also whether an earlier
+    /// one is.
+    async fn first_object_since(&self, ms: u64) -> Result<(Option<Object>, bool), ObjectError> {
         let accepted = &self.folder.accepted;
         let mut candidates = ObjectId(0)..ObjectId(u64::MAX);
         let mut step = self.with_rows(|rows| step_to_time(rows, ms));
         loop {
+            let has_skipped = candidates.start > ObjectId(0);
             let skipped = match step {
-                None => return Ok(None),
+                None => return Ok((None, has_skipped)),
                 Some(Step::Open(manifest)) if accepted.covers(&manifest) => manifest.last,
                 Some(Step::Open(manifest)) => {
                     step = step_to_time(self.listing(manifest).await?.rows().within(&candidates), ms);
                     continue;
                 }
                 Some(Step::Compare(object)) if accepted.kind_of(object.id) == Some(LossKind::Whole) => object.id,
-                Some(Step::Compare(object)) => return Ok(Some(object)),
+                Some(Step::Compare(object)) => return Ok((Some(object), has_skipped)),
             };
             candidates.start = accepted.containing(skipped).map_or(skipped, |loss| loss.last).next();
             step = self.with_rows(|rows| step_to_time(rows.within(&candidates), ms));

@@ -241,6 +241,12 @@ impl Folder {
         self.store.check_marker(self.cluster).await.map(drop)
     }
 
+    /// Whether the object's key is taken, and a cluster with this id has run and made its claim.
+    pub async fn is_claimed(&self, object: &Object) -> Result<bool, ObjectError> {
+        let is_taken = self.get(object.id, 0..1).await? != Err(Absence::Missing);
+        Ok(is_taken && self.store.read_claim(self.cluster).await?.is_some())
+    }
+
     /// Uploads the object, and reads all of it back.
     pub async fn upload(&self, object: &Object, content: Vec<Bytes>) -> Result<(), ObjectError> {
         self.put(object, content).await?;

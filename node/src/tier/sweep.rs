@@ -2,12 +2,16 @@
 //!
 //! Invariant: it deletes an id only if one snapshot of the state has applied that log index, and neither the snapshot nor its manifests
 //! list the id. What a lost manifest may list is kept.
+//!
+//! It also notices the evicted objects that the folder lacks, so that the health checks try them.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use braid_env::random;
 use braid_env::time::Instant;
 use braid_probe::{Bug, Limit, Mark, limit, planted, reachable};
+use braid_stream::StreamId;
 use braid_stream::tier::ObjectId;
 use braid_stream::tier::manifest::{Listing, Manifest};
 
@@ -25,6 +29,8 @@ pub(super) struct SweepSchedule {
     /// When the unfinished sweep continues, and after which id.
     unfinished: Option<(Instant, ObjectId)>,
     has_swept: bool,
+    /// For [`TierLeader::take_missing`].
+    missing: BTreeMap<StreamId, u64>,
 }
 
 impl SweepSchedule {
@@ -65,6 +71,7 @@ impl TierLeader {
         }
         let applied = self.group.state(|state| state.applied().unwrap_or(0));
         let last = if ids.len() < count { None } else { ids.last().copied() };
+        self.note_missing(&ids, after.next()..=last.unwrap_or(ObjectId(u64::MAX))).await?;
         self.progress(|progress| progress.sweep.advance(last, applied, Instant::now() + self.tiering.interval));
         Ok(())
     }
@@ -107,6 +114,30 @@ impl TierLeader {
                 && !unread().any(|manifest| manifest.ids().contains(id))
         };
         Ok(ids.iter().copied().filter(is_orphan).collect())
+    }
+
+    /// Notes one evicted object of each stream that is within `listed`, and not among `ids`.
+    async fn note_missing(&self, ids: &[ObjectId], listed: RangeInclusive<ObjectId>) -> Result<(), ObjectError> {
+        // An empty folder must not make it read all manifests.
+        let walked = ids.first().zip(ids.last()).map_or(ObjectId(0)..=ObjectId(0), |(first, last)| *first..=*last);
+        for stream in self.group.state(|state| Vec::from_iter(state.tier().streams.keys().copied())) {
+            let root = self.group.state(|state| state.tier().evicted_rows(stream).to_listing());
+            let folder = &self.stream_folder(stream);
+            let tree = Tree::walk(root, |manifest| self.read_if_within(folder, manifest, walked.clone())).await?;
+            let unread = tree.lost.iter().map(|(manifest, _)| manifest).filter(|lost| !folder.accepted.covers(lost));
+            let absent = tree.files.iter().filter(|file| {
+                listed.contains(&file.id) && ids.binary_search(&file.id).is_err() && folder.accepted.kind_of(file.id).is_none()
+            });
+            if let Some(file) = absent.chain(unread.map(|manifest| &manifest.file)).next() {
+                self.progress(|progress| progress.sweep.missing.insert(stream, file.last_ms));
+            }
+        }
+        Ok(())
+    }
+
+    /// The streams of which the sweeps since the last call have missed an object, each with the time of its last record.
+    pub fn take_missing(&self) -> BTreeMap<StreamId, u64> {
+        self.progress(|progress| std::mem::take(&mut progress.sweep.missing))
     }
 
     async fn read_if_within(

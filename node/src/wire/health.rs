@@ -48,5 +48,6 @@ fn to_check(check: Check) -> v1::HealthCheck {
         Check::Load => v1::HealthCheck::Load,
         Check::Progress => v1::HealthCheck::Progress,
         Check::Limits => v1::HealthCheck::Limits,
+        Check::Settings => v1::HealthCheck::Settings,
     }
 }

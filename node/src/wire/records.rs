@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
 
 use braid_proto::v1::{self, ErrorDetail, ErrorReason, ShardIteratorType};
 use braid_stream::hash::{HashKey, HashRange};
@@ -350,6 +351,7 @@ pub fn to_read(it: Read) -> v1::GetRecordsResponse {
     };
     v1::GetRecordsResponse {
         records: it.records.iter().map(to_stored).collect(),
+        gap: it.gap.map(to_gap),
         next_shard_iterator: next,
         millis_behind_latest: it.behind_ms,
         child_shards: children.into_iter().map(to_child).collect(),
@@ -361,7 +363,15 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
         true => Err(from_children(it.child_shards)?),
         false => Ok(it.next_shard_iterator),
     };
-    Ok(Read { records: from_all_stored(it.records)?, next, behind_ms: it.millis_behind_latest })
+    Ok(Read { records: from_all_stored(it.records)?, gap: it.gap.map(from_gap), next, behind_ms: it.millis_behind_latest })
+}
+
+fn to_gap(gap: Range<Offset>) -> v1::Gap {
+    v1::Gap { first_offset: gap.start.0, end_offset: gap.end.0 }
+}
+
+fn from_gap(gap: v1::Gap) -> Range<Offset> {
+    Offset(gap.first_offset)..Offset(gap.end_offset)
 }
 
 /// `encoded`: whether the client accepts the records in their stored encoding.
@@ -374,6 +384,7 @@ pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
     v1::SubscribeToShardEvent {
         encoded,
         records,
+        gap: it.gap.map(to_gap),
         continuation_sequence_number: it.continuation.map(|number| number.to_string()).unwrap_or_default(),
         millis_behind_latest: it.behind_ms,
         end_of_shard: it.ended.is_some(),
@@ -411,7 +422,7 @@ pub fn from_event(it: v1::SubscribeToShardEvent) -> Result<Event, Error> {
     let ended = it.end_of_shard.then(|| from_children(it.child_shards)).transpose()?;
     let continuation = optional(&it.continuation_sequence_number)?;
     let records = it.encoded.map_or_else(|| from_all_stored(it.records), from_encoded)?;
-    Ok(Event { records, continuation, behind_ms: it.millis_behind_latest, ended })
+    Ok(Event { records, gap: it.gap.map(from_gap), continuation, behind_ms: it.millis_behind_latest, ended })
 }
 
 #[cfg(test)]
@@ -431,7 +442,7 @@ mod tests {
             record: from_record("", offset.to_string().into(), "key".into(), "").unwrap(),
         };
         let records = [(7, 1_999), (8, 1_999), (9, 2_000)].into_iter().map(stored).collect();
-        Event { records, continuation: None, behind_ms: 0, ended: None }
+        Event { records, gap: None, continuation: None, behind_ms: 0, ended: None }
     }
 
     /// The leader may know of a split that this node has not heard of.

@@ -37,6 +37,8 @@ backup:
   secret: ""
   schedule: "0 * * * *"
   keep: 48
+  # A backup that takes longer is stopped.
+  deadlineSeconds: 86400
   # Further flags of `braid backup create`, such as --s3-endpoint=URL.
   args: []
   resources: { requests: { cpu: 250m }, limits: { memory: 1Gi } }

@@ -173,9 +173,9 @@ class Consumer(Handle):
             if error.reason != "SHARD_FORGOTTEN":
                 raise
             log.warning("retention removed %s before it was read to its end", shard)
-            return Chunk(records=(), position="", missed=0, behind_ms=0, end_of_shard=True, children=())
+            return Chunk(records=(), position="", missed=0, has_lost=False, behind_ms=0, end_of_shard=True, children=())
         if chunk.missed:
-            log.warning("retention removed %d unread records from %s", chunk.missed, shard)
+            log.warning("retention or a lost object removed %d unread records from %s", chunk.missed, shard)
         if chunk.end_of_shard and not chunk.children:
             raise NotFoundError(f"stream {self._stream} was deleted", reason="STREAM_NOT_FOUND")
         return chunk

@@ -88,7 +88,7 @@ async def read_range(
                 report_loss(left)
                 return
             missed = min(chunk.missed, left)
-            if missed and not (wanted.floating_start and left == wanted.count):
+            if missed and (chunk.has_lost or not (wanted.floating_start and left == wanted.count)):
                 report_loss(missed)
             records = chunk.records[: left - missed]
             left -= missed + len(records)

@@ -32,6 +32,8 @@ class Chunk:
     records: Sequence[v1.Record]
     position: str
     missed: int
+    # Whether some of the missed records were lost, and not removed by retention.
+    has_lost: bool
     behind_ms: int
     end_of_shard: bool
     children: Sequence[str]
@@ -132,9 +134,14 @@ class ShardReader:
     def _advance(self, event: v1.SubscribeToShardEvent) -> Chunk:
         position = event.continuation_sequence_number and position_after(event.continuation_sequence_number)
         end = next_offset(position) if position else 0
+        has_gap = event.HasField("gap")
+        if has_gap:
+            end = max(end, event.gap.end_offset)
+            if self._next_offset is None:
+                self._next_offset = event.gap.first_offset
         missed = 0 if self._next_offset is None else max(0, end - len(event.records) - self._next_offset)
-        self._next_offset = end
+        self._next_offset = max(end, self._next_offset or 0)
         # Never "latest" again: a retry would skip the records that arrive until then.
         self._start = after(position) if position else v1.StartingPosition(type=v1.SHARD_ITERATOR_TYPE_TRIM_HORIZON)
         children = [child.shard_id for child in event.child_shards]
-        return Chunk(event.records, position, missed, event.millis_behind_latest, event.end_of_shard, children)
+        return Chunk(event.records, position, missed, has_gap, event.millis_behind_latest, event.end_of_shard, children)

@@ -1,5 +1,7 @@
 //! One bad object harms one stream, and only until an operator has decided about it.
 
+use std::time::UNIX_EPOCH;
+
 use braid_backup::{Damage, withdraw_losses};
 use braid_client::{ConsumerOptions, Position, PutRecord, StreamSettings};
 use braid_env::time;
@@ -8,9 +10,9 @@ use braid_stream::tier::manifest::Listing;
 use crate::stage::{RECORD_BYTES, SECOND, Stage, play, record};
 
 /// Reads the stream's `count` records. Returns the numbers of those that it did not get, and how many it was told that it missed.
-async fn gaps(stage: &Stage, count: u64, subscribe: bool) -> (Vec<u64>, u64) {
+async fn gaps(stage: &Stage, count: u64, start: Position, subscribe: bool) -> (Vec<u64>, u64) {
     let mut options = ConsumerOptions::default().until_tip(true);
-    (options.start, options.subscribe) = (Position::TrimHorizon, subscribe);
+    (options.start, options.subscribe) = (start, subscribe);
     let mut consumer = stage.client.consumer("s", options).await.unwrap();
     let (mut found, mut missed) = (Vec::new(), 0);
     while let Some(batch) = consumer.next().await {
@@ -31,12 +33,27 @@ async fn accept(stage: &Stage) -> usize {
 
 #[test]
 fn readers_skip_an_accepted_loss_and_are_told_its_size() {
+    lose_and_regain(|_| 1);
+}
+
+#[test]
+fn the_loss_of_the_first_records_is_told_and_retention_removes_none_of_them_early() {
+    lose_and_regain(|_| 0);
+}
+
+#[test]
+fn the_loss_of_the_last_records_is_told() {
+    lose_and_regain(|objects| objects - 1);
+}
+
+/// `choose` picks one of so many objects.
+fn lose_and_regain(choose: fn(usize) -> usize) {
     play(
         |_| {},
-        async |stage| {
+        async move |stage| {
             stage.put(0..40).await;
             stage.evicted().await;
-            let (key, bytes) = stage.objects().remove(1);
+            let (key, bytes) = stage.objects().remove(choose(stage.objects().len()));
             let has = |number: &u64| {
                 let start = &record(*number)[..16];
                 bytes.windows(16).any(|part| part == start)
@@ -48,8 +65,12 @@ fn readers_skip_an_accepted_loss_and_are_told_its_size() {
                 stage.world.bucket.set(&key, content);
                 assert_eq!([accept(&stage).await, accept(&stage).await], [1, 0]);
                 stage.restart().await;
-                for subscribe in [false, true] {
-                    assert_eq!(gaps(&stage, 40, subscribe).await, (inside.clone(), inside.len() as u64));
+                // Several trims.
+                time::sleep(200 * SECOND).await;
+                for start in [Position::TrimHorizon, Position::AtTimestamp(UNIX_EPOCH + SECOND)] {
+                    for subscribe in [false, true] {
+                        assert_eq!(gaps(&stage, 40, start, subscribe).await, (inside.clone(), inside.len() as u64));
+                    }
                 }
                 assert!(stage.client.storage().await.unwrap().group_errors.is_empty());
 
@@ -73,7 +94,7 @@ fn an_accepted_manifest_loses_only_what_it_lists_and_expires() {
             stage.world.bucket.set(&manifests().nth(1).unwrap().0, None);
             stage.restart().await;
             assert_eq!(accept(&stage).await, 1);
-            let (absent, missed) = gaps(&stage, 140, false).await;
+            let (absent, missed) = gaps(&stage, 140, Position::TrimHorizon, false).await;
             assert!(absent[0] > 0 && absent.iter().copied().eq(absent[0]..absent[0] + missed), "{missed}: {absent:?}");
 
             stage.client.update_stream("s", StreamSettings::of_retention(10 * SECOND)).await.unwrap();

@@ -81,8 +81,8 @@ pub enum Command {
 /// node, with the same version on all nodes.
 ///
 /// Examples:
-///   braid restore /mnt/backups/braid --config node-1.toml
-///   braid restore /mnt/backups/braid --config node-2.toml --backup NAME --cluster ID
+///   braid restore /mnt/backups --config node-1.toml
+///   braid restore /mnt/backups --config node-2.toml --backup NAME --cluster ID
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Restore {
@@ -229,6 +229,9 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     }
     let paused: Vec<String> = catalog.resources().keys().map(ToString::to_string).collect();
     let revived = Revived::find(&store, &backup, &catalog, &tables).await?;
+    if config.replicas() == 1 && catalog.is_replicated() {
+        print_warning("[[cluster]] has fewer than three nodes, so the new cluster keeps one copy of each record", format);
+    }
     let restored = restore(config, &store, &backup, args.cluster);
     let restored = waiting("restoring the node".into(), restored).await?;
     let (cluster, groups, longer) = (restored.cluster, restored.groups, Duration::from_millis(restored.longer_ms));

@@ -60,7 +60,11 @@ pub async fn run(client: &Client, args: &ReplaceCa, own_ca: Option<&Path>, forma
     let folder = Folder::read(&args.dir)?;
     let nodes = ask_nodes(client, &client.cluster_status().await?).await?;
     let next = folder.next_step(&nodes)?;
-    if args.action.begin && !folder.has_several() {
+    if args.action.begin && folder.successor.is_none() {
+        if folder.has_several() {
+            let why = format!("no new CA was made: {BUNDLE} has several, so an earlier replacement is not finished");
+            return Err(Failure::new(Exit::Refused, why).hint(next.instruction));
+        }
         if next.step != DONE {
             return Err(next.refusal());
         }
@@ -171,11 +175,11 @@ impl Folder<'_> {
         }
         if !without_key.is_empty() {
             lines.push(format!(
-                "Next: run `braid cluster certify` with this directory, and copy node.key and node.pem to {}. If the old CA has \
-                 signed a separate tls_certificate, replace that too.",
+                "Next: run `braid cluster certify` with this directory, and copy node.key and node.pem to {}.",
                 nodes_text(&without_key)
             ));
         }
+        lines.push("If the old CA has signed a separate tls_certificate, replace that too.".into());
         lines.join("\n")
     }
 }

@@ -54,6 +54,10 @@ pub async fn run(client: &Client, args: &RotateKey, format: Format) -> Result<()
     let nodes = ask_nodes(client, &status).await?;
     let next = next_step(path, &names, &nodes)?;
     let is_rotating = names.len() > 1;
+    if args.action.begin && is_rotating && is_active(&names[0], &nodes) {
+        let why = format!("no new key was made: the rotation to the key {} is not finished", names[0]);
+        return Err(Failure::new(Exit::Refused, why).hint(next.instruction));
+    }
     let edited = if args.action.begin && !is_rotating {
         if next.step != DONE {
             return Err(next.refusal());
@@ -115,7 +119,7 @@ fn next_step(path: &Path, names: &[String], nodes: &[NodeKeys]) -> Result<Next, 
     if !needs.is_empty() {
         let instruction = format!(
             "The key {newest} is active. An old key is still needed by {}.\n\
-             Next: replace such access keys (`braid access key`), update such resources, and run `braid thing encrypt-ca` for the \
+             Next: replace such access keys (`braid access key`), give such resources their secrets again, and run `braid thing encrypt-ca` for the \
              devices' CA. Streams move by themselves.",
             Vec::from_iter(needs).join("; ")
         );

@@ -115,7 +115,7 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     put(&old, &[("s", "local")]).await;
     assert!(run(&old, &["cluster", "check-bucket"], 1).contains("unavailable"));
     let diagnose = || String::from_utf8(old.braid(&["doctor"]).output().unwrap().stdout).unwrap();
-    assert!(diagnose().contains("Tiered storage fails on node 1"));
+    until("a finding", || diagnose().contains("Tiered storage fails on node 1")).await;
     fs::rename(&away, &bucket).unwrap();
 
     let mut bytes = fs::read(&first).unwrap();
@@ -154,10 +154,10 @@ fn object_files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_objects_are_repaired_or_given_up_and_a_former_clusters_are_purged() {
+async fn lost_objects_are_repaired_or_given_up() {
     let bucket = tempfile::tempdir().unwrap();
     let url = format!("file://{}", bucket.path().display());
-    let settings = format!("{SETTINGS}\nobject_store = {url:?}\ntrim_every_ms = 1000");
+    let settings = format!("{SETTINGS}\nobject_store = {url:?}");
     let mut old = start(&settings).await;
     let (backup, config) = (file(&old, "backup"), file(&old, "node-1.toml"));
     put_and_evict(&old, &["first"]).await;
@@ -167,8 +167,9 @@ async fn lost_objects_are_repaired_or_given_up_and_a_former_clusters_are_purged(
     put_and_evict(&old, &["last"]).await;
     object_files(bucket.path())[1..3].iter().for_each(|file| fs::remove_file(file).unwrap());
 
-    let incomplete = old.braid(&["backup", "create", &backup]).output().unwrap();
+    let incomplete = old.braid(&["backup", "create", &backup, "--keep", "1"]).output().unwrap();
     assert!(String::from_utf8_lossy(&incomplete.stderr).contains("lacks records of stream s"), "{incomplete:?}");
+    assert_eq!(braid(&["backup", "list", &backup]).unwrap().as_array().unwrap().len(), 2);
     let repair = json(&old, &format!("storage repair {backup} --config {config}"), 1);
     assert_eq!([&repair["repaired"], &repair["lost"]].map(|list| list.as_array().unwrap().len()), [1, 1]);
     assert!(run(&old, &["storage", "accept-loss", "s"], 2).contains("--yes"));
@@ -178,12 +179,6 @@ async fn lost_objects_are_repaired_or_given_up_and_a_former_clusters_are_purged(
     assert_eq!(json(&old, &format!("backup create {backup}"), 0)["recorded"], true);
     assert_eq!(braid(&["backup", "verify", &backup]).unwrap()["streams_with_lost_objects"][0], "s");
 
-    let id = json(&old, "cluster status", 0)["cluster_id"].as_str().unwrap().to_owned();
-    let purge = || braid(&["storage", "purge", &id, "--object-store", &url, "--yes"]);
-    assert!(purge().unwrap_err().0.contains("is running"));
     old.kill(0);
-    let new = restore(&backup, &settings).await;
-    assert_eq!(purge().unwrap()["deleted"], 3);
-    assert!(object_files(&bucket.path().join(&id)).is_empty());
-    assert_eq!(texts(&new).await, ["first", "in the backup", "last"]);
+    assert_eq!(texts(&restore(&backup, &settings).await).await, ["first", "in the backup", "last"]);
 }

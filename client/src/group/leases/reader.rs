@@ -93,8 +93,9 @@ impl ShardReader {
         let max_bytes = max_bytes.clamp(1, GET_BYTES_MAX);
         let mut fetched = fetch(self.tips.clone(), self.shard, self.cursor.position(), max_bytes).await?;
         let had_ended = self.state == State::Ended;
+        let lost = self.cursor.skip(fetched.gap.take());
         let accepted = self.cursor.accept(std::mem::take(&mut fetched.records));
-        let (mut records, mut missed) = (accepted.records, accepted.missed);
+        let (mut records, mut missed) = (accepted.records, lost + accepted.missed);
         self.advance(&fetched);
         let Fetched { behind_latest, end_of_shard, children, .. } = fetched;
         if end_of_shard {

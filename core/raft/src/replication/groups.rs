@@ -80,7 +80,7 @@ impl Groups {
         &self.disk_full
     }
 
-    /// Whether this node has lately been unable to use the cluster's object store. Its replicas of data groups then take no
+    /// Whether this node has lately been unable to use the cluster's object store. Its replicas then take no
     /// leadership from a node that can.
     pub fn lacks_bucket(&self) -> &Arc<AtomicBool> {
         &self.lacks_bucket

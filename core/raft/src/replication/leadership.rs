@@ -260,9 +260,9 @@ impl GroupReplica {
         damaged.or_else(|| self.disk_full.load(Relaxed).then(|| "its disk is full".into()))
     }
 
-    /// The catalog has no records, so its leader needs no object store.
+    /// The catalog's leader needs the object store too: it renews the cluster's claim.
     fn lacks_bucket(&self) -> bool {
-        self.id() != GroupId::CATALOG && self.lacks_bucket.load(Relaxed)
+        self.lacks_bucket.load(Relaxed)
     }
 
     /// Notes that another replica leads now, because this one's disk was too slow.

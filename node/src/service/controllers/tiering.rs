@@ -45,6 +45,8 @@ pub struct TieredStorage {
     tiering: Option<Arc<Tiering>>,
     /// Why this node could not write the object store's marker.
     marker_error: Mutex<Option<ObjectError>>,
+    /// Why this node's last renewal of the claim has failed.
+    claim_error: Mutex<Option<String>>,
 }
 
 /// The markers, before tiering is on.
@@ -114,7 +116,7 @@ impl TieredStorage {
         space: Arc<DiskSpace>,
         tiering: Option<Arc<Tiering>>,
     ) -> TieredStorage {
-        TieredStorage { cluster, retention, space, tiering, marker_error: Mutex::default() }
+        TieredStorage { cluster, retention, space, tiering, marker_error: Mutex::default(), claim_error: Mutex::default() }
     }
 
     /// Runs on the catalog's leader: turns tiering on, once all nodes share the object store.

@@ -65,7 +65,7 @@ impl Reads {
         };
         charge(0, 0)?;
         let mut event =
-            Event { records: StoredRecords::default(), continuation: None, behind_ms: 0, ended: extent.ended(from) };
+            Event { records: StoredRecords::default(), gap: None, continuation: None, behind_ms: 0, ended: extent.ended(from) };
         let mut next = from;
         let mut has_more = from < extent.shard.next;
         let mut throttle = Duration::ZERO;
@@ -77,6 +77,7 @@ impl Reads {
             has_more = !chunk.at_tip;
             event.behind_ms = chunk.behind_ms(self.cluster.now_ms()).max(has_more.into());
             event.records = chunk.records;
+            event.gap = chunk.gap;
             event.ended = chunk.ended;
             call.unread.hold(chunk.held);
         }

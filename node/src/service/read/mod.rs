@@ -200,7 +200,7 @@ impl Reads {
             None => Ok(self.token(subject.shard, chunk.next)?),
         };
         call.unread.hold(chunk.held);
-        Ok(Read { records: chunk.records, next, behind_ms })
+        Ok(Read { records: chunk.records, gap: chunk.gap, next, behind_ms })
     }
 
     /// The offset at which `kind` begins, at some moment after the call came in.
@@ -223,7 +223,7 @@ async fn to_event(
     group: GroupId,
     shard: ShardId,
 ) -> Result<Event, Error> {
-    let ReadEvent { records, continuation, behind_ms, ended } = match event {
+    let ReadEvent { records, gap, continuation, behind_ms, ended } = match event {
         Ok(event) => event,
         Err(Interrupted::NotLeader(leader)) => {
             return Err(Error::not_leader(group, leader.and_then(|node| router.client_address(node))));
@@ -237,7 +237,7 @@ async fn to_event(
             None => return Err(Error::not_leader(group, None)),
         },
     };
-    Ok(Event { records, continuation, behind_ms, ended })
+    Ok(Event { records, gap, continuation, behind_ms, ended })
 }
 
 /// The shards that continue a closed one.

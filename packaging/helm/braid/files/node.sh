@@ -189,6 +189,8 @@ restore() {
       are_plausible "${zones[@]}" || fail "the restored cluster has its pods in the zones ${zones[*]}, but this one runs in $BRAID_ZONE"
       flags=(--cluster "$(field cluster_id <<<"$status")")
       break
+    elif [ "$ordinal" -eq 0 ] && [ "$SECONDS" -lt 60 ]; then
+      echo "waiting up to a minute for a cluster that is in use"
     elif [ "$ordinal" -eq 0 ]; then
       require_three_pods
       mapfile -t zones < <(zones_by_dns)

@@ -20,6 +20,8 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      # A pod that never starts must not hold up all later backups.
+      activeDeadlineSeconds: {{ $values.deadlineSeconds | default 86400 | int }}
       template:
         metadata:
           labels: {{- include "braid.labels" $backup | nindent 12 }}

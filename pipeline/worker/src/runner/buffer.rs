@@ -33,6 +33,10 @@ pub struct Buffer<'a> {
     next_tick: Instant,
     next_read: Instant,
     edge: Edge,
+    /// The records that were missed after the last one that was read.
+    missed: u64,
+    /// The offset of the first record that was read or missed.
+    first_offset: Option<u64>,
 }
 
 /// What follows the buffered records.
@@ -70,7 +74,14 @@ impl<'a> Buffer<'a> {
             next_tick: Instant::now(),
             next_read: Instant::now(),
             edge: Edge::Backlog,
+            missed: 0,
+            first_offset: None,
         }
+    }
+
+    /// Where the reader has started, once it has had a record.
+    pub fn first_offset(&self) -> Option<u64> {
+        self.first_offset
     }
 
     pub async fn next(&mut self) -> Result<Next, Stall> {
@@ -154,8 +165,13 @@ impl<'a> Buffer<'a> {
         if self.records.is_empty() {
             self.start_filling();
         }
+        self.missed += read.missed;
+        if let Some(first) = read.records.first() {
+            let missed = std::mem::take(&mut self.missed);
+            self.first_offset.get_or_insert(first.sequence_number.offset.0.saturating_sub(missed));
+        }
         self.edge = if read.end_of_shard {
-            Edge::ShardEnd { expired: if read.records.is_empty() { read.missed } else { 0 } }
+            Edge::ShardEnd { expired: self.missed }
         } else if read.behind_latest.is_zero() {
             self.next_read = Instant::now() + READ_PAUSE_MAX.min(self.input.interval / 4);
             Edge::Tip

@@ -97,7 +97,7 @@ impl Shard<'_> {
         let mut buffer = Buffer::new(reader, &pipeline.input, memory, self.replay.then_some(until));
         if let Some((id, bytes)) = unfinished {
             let Some(records) = self.unless_recalled(buffer.reread(id.last, bytes)).await else { return Ok(()) };
-            self.write(id, bytes, records?).await?;
+            self.write(id, bytes, records?, buffer.first_offset()).await?;
         } else if self.failures > 0 && buffer.is_caught_up().await? {
             self.succeeded();
         }
@@ -108,16 +108,18 @@ impl Shard<'_> {
             };
             let (first, last) = (records[0].sequence_number, records[records.len() - 1].sequence_number);
             let bytes = records.iter().map(|record| buffer.cost(record)).sum();
-            self.write(BatchId { replay: self.replay, pass: pipeline.input.pass, first, last }, bytes, records).await?;
+            let id = BatchId { replay: self.replay, pass: pipeline.input.pass, first, last };
+            self.write(id, bytes, records, buffer.first_offset()).await?;
         }
         Ok(())
     }
 
-    async fn write(&mut self, id: BatchId, bytes: u64, records: Vec<Record>) -> Result<(), Stall> {
+    /// `start` is the offset at which the reader has started.
+    async fn write(&mut self, id: BatchId, bytes: u64, records: Vec<Record>, start: Option<u64>) -> Result<(), Stall> {
         // Offsets have no gaps, so those that are missing have expired.
         let next = match self.lease.position() {
             Position::AfterSequence(after) => after.offset.0 + u64::from(!after.is_beginning()),
-            _ => id.first.offset.0,
+            _ => start.unwrap_or(id.first.offset.0),
         };
         let present = records.chunk_by(|a, b| a.sequence_number == b.sequence_number).count() as u64;
         let mut cut = Cut::new(id, bytes);

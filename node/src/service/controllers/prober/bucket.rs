@@ -77,9 +77,10 @@ impl Prober {
         if !is_configured && !catalog.state(Catalog::is_tiered) {
             return None;
         }
-        let error = self.tiering.probe(catalog).await.err();
+        let has_ended = catalog.state(|c| c.is_tiering_disabled() && !c.is_tiered());
+        let error = if has_ended { None } else { self.tiering.probe(catalog).await.err() };
         let is_tiered = catalog.state(Catalog::is_tiered);
-        self.cluster.metrics.register_tier().is_up.set(u8::from(is_tiered && error.is_none()));
+        self.cluster.metrics.register_tier().is_up.set(u8::from(has_ended || is_tiered && error.is_none()));
 
         let mut history = self.bucket_history();
         history.note(error.is_none());

@@ -12,11 +12,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
-use braid_stream::{GroupId, Level, StreamId};
+use braid_stream::{Catalog, GroupId, Level, StreamId};
 use futures_util::future::join_all;
 
 use super::tiering::TieredStorage;
 use crate::call::Check;
+use crate::config::NodeConfig;
 use crate::maintenance::space::DiskSpace;
 use crate::replication::{CatalogHandle, GroupReplica, Groups};
 use crate::service::checks::{Checks, Source, Symptom};
@@ -29,8 +30,8 @@ const CONFIRM: Duration = Duration::from_secs(2);
 /// Commits and tiering jobs may fail for this long: two more rounds.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// How long tiering may take to begin, once a node has an object store.
-const TIERING_BEGINS: Duration = Duration::from_secs(30);
+/// How long tiering may take to begin, or to renew its claim after a failure.
+const TIERING_WAITS: Duration = Duration::from_secs(30);
 
 /// The alert `BraidUploadsBehind` has the same value.
 const UPLOAD_LAG_MAX: Duration = Duration::from_secs(600);
@@ -42,6 +43,8 @@ pub struct Prober {
     readers: Arc<GroupReaders>,
     tiering: Arc<TieredStorage>,
     space: Arc<DiskSpace>,
+    /// Whether the configuration has this node as the only initial member.
+    is_sole_founder: bool,
     bucket: Mutex<bucket::History>,
     /// When each group last read records that are not in its log.
     distant_reads: Mutex<BTreeMap<GroupId, Instant>>,
@@ -49,13 +52,15 @@ pub struct Prober {
 
 impl Prober {
     pub fn new(
+        config: &NodeConfig,
         cluster: Arc<Cluster>,
         checks: Arc<Checks>,
         readers: Arc<GroupReaders>,
         tiering: Arc<TieredStorage>,
         space: Arc<DiskSpace>,
     ) -> Prober {
-        Prober { cluster, checks, readers, tiering, space, bucket: Mutex::default(), distant_reads: Mutex::default() }
+        let is_sole_founder = config.cluster.iter().all(|member| member.id == config.node_id);
+        Prober { cluster, checks, readers, tiering, space, is_sole_founder, bucket: Mutex::default(), distant_reads: Mutex::default() }
     }
 
     /// One round of all checks but reads and the object store.
@@ -67,6 +72,8 @@ impl Prober {
         symptoms.extend(self.disk_symptom(groups));
         symptoms.extend(led.iter().filter_map(|replica| self.tiering_symptom(groups, replica.id())));
         symptoms.extend(self.tiering_start_symptom(catalog));
+        symptoms.extend(self.claim_symptom(catalog));
+        symptoms.extend(self.founder_symptom(catalog));
         symptoms.extend(progress::symptoms(catalog, groups));
         symptoms.extend(limits::measure(catalog, groups, &self.cluster.metrics));
         self.checks.observe(Source::Round, symptoms);
@@ -94,10 +101,22 @@ impl Prober {
     }
 
     fn tiering_start_symptom(&self, catalog: &CatalogHandle) -> Option<Symptom> {
-        let is_waiting = catalog.state(|c| c.level() >= Level::TIERS && !c.is_tiered());
+        let is_waiting = catalog.state(|c| c.level() >= Level::TIERS && !c.is_tiered() && !c.is_tiering_disabled());
         let cause = "it has not begun, because some node does not read the same object store as the others";
         let is_due = is_waiting && catalog.is_leader() && self.tiering.configured().is_ok();
-        is_due.then(|| Symptom { grace: TIERING_BEGINS, ..Symptom::new(Check::Tiering, cause) })
+        is_due.then(|| Symptom { grace: TIERING_WAITS, ..Symptom::new(Check::Tiering, cause) })
+    }
+
+    fn claim_symptom(&self, catalog: &CatalogHandle) -> Option<Symptom> {
+        let error = self.tiering.claim_error().filter(|_| catalog.is_leader())?;
+        let cause = format!("the claim to the objects is not renewed: {error}");
+        Some(Symptom { grace: TIERING_WAITS, ..Symptom::new(Check::Tiering, cause) })
+    }
+
+    /// With an empty disk, such a node would ask no other about its past.
+    fn founder_symptom(&self, catalog: &CatalogHandle) -> Option<Symptom> {
+        let is_exposed = self.is_sole_founder && catalog.state(Catalog::is_replicated);
+        is_exposed.then(|| Symptom::new(Check::Settings, "its [[cluster]] list has no other node"))
     }
 }
 

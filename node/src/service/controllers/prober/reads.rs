@@ -1,4 +1,5 @@
-//! Checks that records can be read: those of a random shard in each round, and those at which a read has failed.
+//! Checks that records can be read: those of a random shard in each round, those at which a read has failed, and those whose object
+//! a sweep has missed.
 //!
 //! Invariant: evicted records come from the object store, not from this node's cache.
 
@@ -34,6 +35,7 @@ impl Prober {
         reader.tiering = reader.tiering.map(|tiering| tiering.with_empty_cache());
         self.read_failed_positions(&reader).await;
         if reader.group.is_leader() {
+            self.read_missing_objects(&reader).await;
             self.read_random_shard(&reader).await;
         }
     }
@@ -45,12 +47,30 @@ impl Prober {
         known.sort_by_key(|(_, read)| read.last_failure);
         let mut failures = 0;
         for (_, read) in known {
-            match read_one(reader, read.shard, read.offset).await {
+            let result = match read.position {
+                Position::Offset(offset) => read_one(reader, read.shard, offset).await,
+                Position::Time(ms) => reader.try_time(read.shard, ms).await,
+            };
+            match result {
                 Ok(()) | Err(ReadError::NoSuchShard(_)) => self.checks.unreadable.clear(group, read.shard.stream),
                 Err(_) => failures += 1,
             }
             if failures == FAILURES_PER_ROUND {
                 return;
+            }
+        }
+    }
+
+    async fn read_missing_objects(&self, reader: &GroupReader) {
+        let Some(leader) = self.tiering.tier_leader(reader.group.id()) else { return };
+        for (stream, ms) in leader.take_missing() {
+            let shard = reader.group.state(|group| {
+                let mut shards = group.stored_shards_of(stream).map(|shard| shard.id);
+                shards.find(|shard| group.may_have_evicted(*shard, Position::Time(ms)))
+            });
+            if let Some(shard) = shard {
+                // The reader notes a failure.
+                let _ = reader.try_time(shard, ms).await;
             }
         }
     }
@@ -111,7 +131,7 @@ async fn read_one(reader: &GroupReader, shard: ShardId, offset: Offset) -> Resul
             Ok(result) => return result.map(drop),
             Err(_) => {
                 let error = ReadError::Stopped { why: format!("a read took over {} s", READ_TIMEOUT.as_secs()) };
-                reader.unreadable.note(reader.group.id(), shard, offset, &error);
+                reader.unreadable.note(reader.group.id(), shard, Position::Offset(offset), &error);
                 return Err(error);
             }
         }

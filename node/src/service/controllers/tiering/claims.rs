@@ -26,11 +26,17 @@ impl TieredStorage {
 
     /// Runs on the catalog's leader.
     pub async fn renew_claim(&self, catalog: &CatalogHandle) {
-        if catalog.state(|c| c.is_tiered() && c.level() >= Level::OPERATIONS)
-            && let Err(error) = self.try_to_renew(catalog).await
-        {
+        let is_due = catalog.state(|c| c.is_tiered() && c.level() >= Level::OPERATIONS);
+        let error = if is_due { self.try_to_renew(catalog).await.err() } else { None };
+        if let Some(error) = &error {
             tracing::warn!("the claim to the objects was not renewed: {}", error.message);
         }
+        *self.claim_error.lock().expect("no panic while locked") = error.map(|error| error.message);
+    }
+
+    /// Why this node's last renewal has failed, if it has.
+    pub fn claim_error(&self) -> Option<String> {
+        self.claim_error.lock().expect("no panic while locked").clone()
     }
 
     async fn try_to_renew(&self, catalog: &CatalogHandle) -> Result<(), Error> {
