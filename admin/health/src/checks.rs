@@ -213,7 +213,10 @@ fn steps(check: HealthCheck, failure: &Failure<'_>) -> Vec<Step> {
             "Reuse the names of producers, and delete what nobody needs. Deleting a stream deletes its records.",
         )],
         HealthCheck::Settings => vec![
-            Step::run("Print the new [[cluster]] list. With three copies, this changes nothing:", "braid cluster replicate"),
+            Step::run(
+                "Print the new [[cluster]] list. With three copies, this changes nothing:",
+                "braid cluster replicate",
+            ),
             Step::run(
                 format!("Put the list into the configuration of node {node}. Then restart it, on its machine:"),
                 format!("braid safe-to-stop {node} && systemctl restart braid"),

@@ -64,7 +64,9 @@ pub async fn run(client: &Client, args: Replicate, format: Format) -> Result<(),
 
 /// A node whose list has only itself founds a new cluster whenever its disk is empty.
 fn members_advice(status: &ClusterStatus) -> String {
-    let mut advice = "If the [[cluster]] list of the first node has no other, replace it with this one, and restart that node:\n".to_owned();
+    let mut advice =
+        "If the [[cluster]] list of the first node has no other, replace it with this one, and restart that node:\n"
+            .to_owned();
     for node in status.nodes.iter().filter(|node| node.groups.contains(&GroupId::CATALOG)) {
         advice += &format!("\n{}", member_table(node.id.0, &node.zone, &node.peer_address, &node.client_address));
     }

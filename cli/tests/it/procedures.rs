@@ -52,7 +52,7 @@ impl Operator {
     }
 
     /// Repeats a command until its output has the property. Returns its stdout.
-    fn until(&self, line: &str, holds: impl Fn(&Output) -> bool) -> String {
+    fn until(&self, line: &str, mut holds: impl FnMut(&Output) -> bool) -> String {
         let start = Instant::now();
         loop {
             let output = self.run(line);
@@ -224,10 +224,13 @@ fn one_node_grows_into_a_replicated_cluster_that_outlives_it() {
     fs::write(&config, format!("{}{}", &old[..list(&old)], &advice[list(&advice)..])).unwrap();
     site.restart(1);
     site.kill(1);
-    fs::remove_dir_all(dir.path().join("orders/node-1/data")).unwrap();
+    let data = dir.path().join("orders/node-1/data");
+    fs::remove_dir_all(&data).unwrap();
+    fs::create_dir(&data).unwrap();
     site.start(1);
-    let log = || fs::read_to_string(dir.path().join("orders/node-1/log")).unwrap();
-    operator.until("node list", |_| log().contains("new id"));
+    operator.until("node list", |_| site.nodes.get_mut(&1).unwrap().try_wait().unwrap().is_some());
+    let log = fs::read_to_string(dir.path().join("orders/node-1/log")).unwrap();
+    assert!(log.contains("knows node 1 with another disk"), "{log}");
     site.kill(1);
     site.takes_writes();
     // The first node is lost for good, and its successor joins through the others.

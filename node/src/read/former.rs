@@ -178,7 +178,8 @@ impl GroupReader {
     pub async fn serve_home(&self, request: &FormerRequest, memory: &Part) -> Result<FormerReply, ReadError> {
         match *request {
             FormerRequest::Locate(ref positions) => {
-                let found = positions.iter().map(|&(shard, position)| self.locate_here(shard, position, Precision::Slice));
+                let found =
+                    positions.iter().map(|&(shard, position)| self.locate_here(shard, position, Precision::Slice));
                 try_join_all(found).await.map(FormerReply::Located)
             }
             FormerRequest::Estimate(ref positions) => Ok(FormerReply::Located(self.estimate_here(positions).await)),

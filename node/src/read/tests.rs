@@ -265,7 +265,8 @@ fn behind_is_zero_at_the_tip() {
     let mut gathered = Gathered::new(Offset(0), budget(1, 1 << 20));
     gathered.take(&extent(2), &slice, &log, none).unwrap();
     let (records, held) = (&gathered.records, || Part::new(0).hold_nothing());
-    let chunk = |at_tip| Chunk { records: records.clone(), gap: None, next: Offset(1), at_tip, ended: None, held: held() };
+    let chunk =
+        |at_tip| Chunk { records: records.clone(), gap: None, next: Offset(1), at_tip, ended: None, held: held() };
     assert_eq!(chunk(false).behind_ms(9_500), 2_500);
     assert_eq!(chunk(false).behind_ms(1), 1, "a clock behind the stamps");
     assert_eq!(chunk(true).behind_ms(9_500), 0);

@@ -152,7 +152,7 @@ impl Cache {
             download.map(|joined| joined.map_err(|died| ObjectError::Unavailable(died.to_string()))?).boxed().shared();
         state.entries.insert(key, Entry { download: download.clone(), bytes, prefetched_bytes, last_use: None });
         (state.bytes, state.prefetched_bytes) = (state.bytes + bytes, state.prefetched_bytes + prefetched_bytes);
-        always!(state.is_sound(self.capacity), Mark::CacheCounted, "{} bytes after a download began", state.bytes);
+        state.assert_sound(self.capacity);
         Some(download)
     }
 
@@ -181,7 +181,11 @@ impl State {
         self.bytes = self.bytes + bytes - std::mem::replace(&mut entry.bytes, bytes);
         self.shrink_to(capacity);
         self.touch(key);
-        always!(self.is_sound(capacity), Mark::CacheCounted, "{} bytes after a download ended", self.bytes);
+        self.assert_sound(capacity);
+    }
+
+    fn assert_sound(&self, capacity: usize) {
+        always!(self.is_sound(capacity), Mark::CacheCounted, "{} bytes of {capacity}", self.bytes);
     }
 
     /// The counts must match the entries. Above the capacity, only the download that has just finished may stay.

@@ -126,7 +126,9 @@ impl TierLeader {
             let tree = Tree::walk(root, |manifest| self.read_if_within(folder, manifest, walked.clone())).await?;
             let unread = tree.lost.iter().map(|(manifest, _)| manifest).filter(|lost| !folder.accepted.covers(lost));
             let absent = tree.files.iter().filter(|file| {
-                listed.contains(&file.id) && ids.binary_search(&file.id).is_err() && folder.accepted.kind_of(file.id).is_none()
+                listed.contains(&file.id)
+                    && ids.binary_search(&file.id).is_err()
+                    && folder.accepted.kind_of(file.id).is_none()
             });
             if let Some(file) = absent.chain(unread.map(|manifest| &manifest.file)).next() {
                 self.progress(|progress| progress.sweep.missing.insert(stream, file.last_ms));

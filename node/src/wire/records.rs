@@ -363,7 +363,12 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
         true => Err(from_children(it.child_shards)?),
         false => Ok(it.next_shard_iterator),
     };
-    Ok(Read { records: from_all_stored(it.records)?, gap: it.gap.map(from_gap), next, behind_ms: it.millis_behind_latest })
+    Ok(Read {
+        records: from_all_stored(it.records)?,
+        gap: it.gap.map(from_gap),
+        next,
+        behind_ms: it.millis_behind_latest,
+    })
 }
 
 fn to_gap(gap: Range<Offset>) -> v1::Gap {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use braid_client::{Client, GroupId, GroupOptions, NodeId, Position, ProducerOptions, PutRecord, Shard, StreamSettings};
+use braid_client::{
+    Client, GroupId, GroupOptions, NodeId, Position, ProducerOptions, PutRecord, Shard, StreamSettings,
+};
 use braid_env::task;
 use braid_env::time::{self, Instant};
 use braid_sim::inspect;

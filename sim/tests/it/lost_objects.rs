@@ -62,6 +62,7 @@ fn lose_and_regain(choose: fn(usize) -> usize) {
             let mut flipped = bytes.to_vec();
             flipped[bytes.len() / 2] ^= 1;
             for content in [None, Some(flipped.into())] {
+                let is_corrupt = content.is_some();
                 stage.world.bucket.set(&key, content);
                 assert_eq!([accept(&stage).await, accept(&stage).await], [1, 0]);
                 stage.restart().await;
@@ -69,7 +70,12 @@ fn lose_and_regain(choose: fn(usize) -> usize) {
                 time::sleep(200 * SECOND).await;
                 for start in [Position::TrimHorizon, Position::AtTimestamp(UNIX_EPOCH + SECOND)] {
                     for subscribe in [false, true] {
-                        assert_eq!(gaps(&stage, 40, start, subscribe).await, (inside.clone(), inside.len() as u64));
+                        let (absent, missed) = gaps(&stage, 40, start, subscribe).await;
+                        assert!(missed > 0 && missed == absent.len() as u64, "{missed}: {absent:?}");
+                        // A flipped bit harms only its block.
+                        assert!(
+                            absent.iter().all(|number| inside.contains(number)) && (is_corrupt || absent == inside)
+                        );
                     }
                 }
                 assert!(stage.client.storage().await.unwrap().group_errors.is_empty());
@@ -117,8 +123,9 @@ fn an_archived_object_is_named_and_delays_no_deletion() {
             stage.world.bucket.archive(key);
             // There are more shards than Raft groups.
             stage.client.create_and_wait_active("other", 16, StreamSettings::default()).await.unwrap();
-            let records = (0..200).map(|number| PutRecord::new(number.to_string(), "x")).collect();
-            stage.client.append("other", records, None).await.unwrap();
+            for number in 0..50 {
+                stage.client.append("other", vec![PutRecord::new(number.to_string(), "x")], None).await.unwrap();
+            }
             let folder = key.rsplit_once('/').unwrap().0;
             let is_beside = |object: &(String, _)| object.0.starts_with(folder) && !own.contains(object);
             stage.until(|_| stage.objects().iter().any(is_beside)).await;

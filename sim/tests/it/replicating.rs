@@ -45,7 +45,9 @@ fn play<F: Future<Output = Vec<u64>> + Send>(seed: u64, faults: impl FnOnce(Worl
                 pause(200).await;
             }
             let nodes = faults(world.clone(), client.clone()).await;
+            let began = time::Instant::now();
             while !is_replicated(&world, &nodes) {
+                assert!(began.elapsed() < Duration::from_secs(120), "{:#?}", client.cluster_status().await);
                 pause(20).await;
             }
             // From the moment in which the cluster says so, it can do without its first node.
@@ -93,9 +95,11 @@ fn is_replicated(world: &World, nodes: &[u64]) -> bool {
 
 /// The stream has every acknowledged record, and none that was never sent.
 async fn check_records(world: &World, written: &Written) {
+    let began = time::Instant::now();
     let found = loop {
         match read(&connect(world).await).await {
             Ok(found) => break found,
+            Err(error) if began.elapsed() > Duration::from_secs(120) => panic!("{error}"),
             Err(_) => pause(500).await,
         }
     };

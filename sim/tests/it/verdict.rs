@@ -4,15 +4,16 @@
 use std::time::Duration;
 
 use braid_backup::Damage;
-use braid_client::{GroupId, NodeId, Position, PutRecord};
+use braid_client::{GroupId, NodeId, Position, PutRecord, StreamSettings};
 use braid_env::bucket::sim::SimBucket;
 use braid_env::disk::sim::Survive;
 use braid_env::time::{self, Instant};
 use braid_sim::inspect;
 use braid_sim::world::Crash;
+use braid_stream::tier::manifest::Listing;
 use futures_util::future::select;
 
-use crate::stage::{SECOND, Stage, play};
+use crate::stage::{RECORD_BYTES, SECOND, Stage, play};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -137,6 +138,7 @@ fn a_leader_without_the_bucket_is_a_finding_and_gives_way_to_the_only_node_with_
             stage.await_verdict(NOTICE, |_| stage.leader() == Some(able)).await;
             stage.assert_finding_stays(&["Tiered storage fails on nodes"]).await;
             assert_eq!(stage.leader(), Some(able));
+            assert!(stage.world.node(able).unwrap().groups().catalog().unwrap().is_leader(), "nobody renews the claim");
             stage.assert_reads(Position::TrimHorizon, 0..20).await;
             let reasons = stage.client.safe_to_stop(&[NodeId(able)], None).await.unwrap().reasons.join("\n");
             assert!(reasons.contains("none can use the object store"), "{reasons}");
@@ -162,6 +164,41 @@ fn a_lost_object_is_found_without_a_reader_and_is_a_finding_until_it_is_back() {
             stage.assert_finding_stays(&words).await;
             stage.world.bucket.set(&key, Some(content));
             stage.await_well().await;
+        },
+    );
+}
+
+#[test]
+fn the_sweep_finds_a_missing_object_among_many() {
+    play(
+        |config| config.segment_bytes = 2 * RECORD_BYTES,
+        async |stage| {
+            stage.put(0..140).await;
+            stage.evicted().await;
+            let is_object = |(_, bytes): &(String, bytes::Bytes)| Listing::decode(bytes).is_err();
+            let (key, _) = stage.objects().into_iter().filter(is_object).nth(20).unwrap();
+            stage.world.bucket.set(&key, None);
+            // A new leader sweeps soon.
+            stage.restart().await;
+            stage.await_finding(NOTICE, &["Records are unreadable", &key]).await;
+        },
+    );
+}
+
+#[test]
+fn a_cluster_that_has_left_its_bucket_is_well() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..20).await;
+            stage.evicted().await;
+            stage.client.set_tiering(false).await.unwrap();
+            stage.client.update_stream("s", StreamSettings::of_retention(10 * SECOND)).await.unwrap();
+            while stage.client.storage().await.unwrap().is_tiered {
+                time::sleep(SECOND).await;
+            }
+            time::sleep(2 * NOTICE).await;
+            assert_eq!(stage.problems().await, [""; 0]);
         },
     );
 }

@@ -230,7 +230,10 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     let paused: Vec<String> = catalog.resources().keys().map(ToString::to_string).collect();
     let revived = Revived::find(&store, &backup, &catalog, &tables).await?;
     if config.replicas() == 1 && catalog.is_replicated() {
-        print_warning("[[cluster]] has fewer than three nodes, so the new cluster keeps one copy of each record", format);
+        print_warning(
+            "[[cluster]] has fewer than three nodes, so the new cluster keeps one copy of each record",
+            format,
+        );
     }
     let restored = restore(config, &store, &backup, args.cluster);
     let restored = waiting("restoring the node".into(), restored).await?;

@@ -169,7 +169,8 @@ async fn lost_objects_are_repaired_or_given_up() {
 
     let incomplete = old.braid(&["backup", "create", &backup, "--keep", "1"]).output().unwrap();
     assert!(String::from_utf8_lossy(&incomplete.stderr).contains("lacks records of stream s"), "{incomplete:?}");
-    assert_eq!(braid(&["backup", "list", &backup]).unwrap().as_array().unwrap().len(), 2);
+    let listed = old.braid(&["backup", "list", &backup, "-o", "json"]).output().unwrap().stdout;
+    assert_eq!(String::from_utf8_lossy(&listed).lines().count(), 2, "the older backup has gone");
     let repair = json(&old, &format!("storage repair {backup} --config {config}"), 1);
     assert_eq!([&repair["repaired"], &repair["lost"]].map(|list| list.as_array().unwrap().len()), [1, 1]);
     assert!(run(&old, &["storage", "accept-loss", "s"], 2).contains("--yes"));

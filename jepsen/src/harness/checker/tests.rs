@@ -7,8 +7,8 @@ use braid_stream::{GroupId, NodeId};
 use super::Anomaly::{self, *};
 use super::check;
 use crate::harness::history::{
-    Action, Api, Effect, History, Injection, Leadership, Look, Op, Outcome, Position, Promise, RegisterCall, Seen, Shard,
-    Start, Stored, Writer,
+    Action, Api, Effect, History, Injection, Leadership, Look, Op, Outcome, Position, Promise, RegisterCall, Seen,
+    Shard, Start, Stored, Writer,
 };
 use crate::harness::record::RecordId;
 use crate::harness::workload::{PROBE_SHARDS, Workload};

@@ -116,7 +116,14 @@ impl TieredStorage {
         space: Arc<DiskSpace>,
         tiering: Option<Arc<Tiering>>,
     ) -> TieredStorage {
-        TieredStorage { cluster, retention, space, tiering, marker_error: Mutex::default(), claim_error: Mutex::default() }
+        TieredStorage {
+            cluster,
+            retention,
+            space,
+            tiering,
+            marker_error: Mutex::default(),
+            claim_error: Mutex::default(),
+        }
     }
 
     /// Runs on the catalog's leader: turns tiering on, once all nodes share the object store.

@@ -64,8 +64,13 @@ impl Reads {
             self.throttle.admit(&reader.group, |rates| rates.fetch(&facts, &fetch.reader, records, bytes))
         };
         charge(0, 0)?;
-        let mut event =
-            Event { records: StoredRecords::default(), gap: None, continuation: None, behind_ms: 0, ended: extent.ended(from) };
+        let mut event = Event {
+            records: StoredRecords::default(),
+            gap: None,
+            continuation: None,
+            behind_ms: 0,
+            ended: extent.ended(from),
+        };
         let mut next = from;
         let mut has_more = from < extent.shard.next;
         let mut throttle = Duration::ZERO;

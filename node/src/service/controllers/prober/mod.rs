@@ -60,7 +60,16 @@ impl Prober {
         space: Arc<DiskSpace>,
     ) -> Prober {
         let is_sole_founder = config.cluster.iter().all(|member| member.id == config.node_id);
-        Prober { cluster, checks, readers, tiering, space, is_sole_founder, bucket: Mutex::default(), distant_reads: Mutex::default() }
+        Prober {
+            cluster,
+            checks,
+            readers,
+            tiering,
+            space,
+            is_sole_founder,
+            bucket: Mutex::default(),
+            distant_reads: Mutex::default(),
+        }
     }
 
     /// One round of all checks but reads and the object store.
