@@ -466,7 +466,7 @@ const CHECKS: &[Row] = &[
             facts.fail_check(1, HealthCheck::LostRecords, Some(2), &["orders"], "object 9 is corrupt");
         },
         &[
-            (Now, &["object 7 is missing. It affects stream clicks.", "for good: braid storage accept-loss clicks"]),
+            (Now, &["object 7 is missing. It affects stream clicks.", "takes it back: braid storage accept-loss --deep clicks"]),
             (Now, &["object 9 is corrupt", "This deletes nothing: braid storage repair"]),
         ],
     ),

@@ -145,7 +145,9 @@ fn decide(catalog: &Catalog, group: GroupId, members: &Members, rooms: &Rooms) -
             return Some(Action::Propose(command));
         }
     }
-    (wanted != members.voters).then_some(Action::ChangeVoters(wanted))
+    // An interrupted change from one voter to three leaves a joint membership, which has all three and still needs the first.
+    let may_be_joint = !members.is_settled && catalog.replication_source(group).is_some();
+    (wanted != members.voters || may_be_joint).then_some(Action::ChangeVoters(wanted))
 }
 
 /// The nodes that should vote in a group whose voters are `now`.

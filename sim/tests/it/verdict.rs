@@ -176,11 +176,12 @@ fn the_sweep_finds_a_missing_object_among_many() {
             stage.put(0..140).await;
             stage.evicted().await;
             let is_object = |(_, bytes): &(String, bytes::Bytes)| Listing::decode(bytes).is_err();
-            let (key, _) = stage.objects().into_iter().filter(is_object).nth(20).unwrap();
+            let (key, content) = stage.objects().into_iter().filter(is_object).nth(20).unwrap();
             stage.world.bucket.set(&key, None);
             // A new leader sweeps soon.
             stage.restart().await;
             stage.await_finding(NOTICE, &["Records are unreadable", &key]).await;
+            stage.world.bucket.set(&key, Some(content));
         },
     );
 }
@@ -208,11 +209,12 @@ fn a_reader_reports_a_lost_object_at_once_and_accepting_the_loss_ends_the_findin
     play(
         |_| {},
         async |stage| {
-            let (key, _) = stage.lose_oldest_object().await;
+            let (key, content) = stage.lose_oldest_object().await;
             stage.read(Position::TrimHorizon, false).await.map(drop).unwrap_err();
             stage.await_finding(Duration::ZERO, &["Records are unreadable", &key]).await;
             Damage::find(&stage.client, "s", true).await.unwrap().accept().await.unwrap();
             stage.await_well().await;
+            stage.world.bucket.set(&key, Some(content));
         },
     );
 }

@@ -20,7 +20,7 @@ use crate::units::time::duration_text;
 /// a stopped cluster from a former one.
 ///
 /// Example:
-///   braid storage purge 0194f2c1a7b35e0d8c6f41b29d7e3a50 --config /etc/braid/node.toml
+///   braid storage purge 0194f2c1a7b35e0d8c6f41b29d7e3a50 --config node.toml
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {

@@ -173,7 +173,7 @@ async fn lost_objects_are_repaired_or_given_up() {
     assert_eq!(String::from_utf8_lossy(&listed).lines().count(), 2, "the older backup has gone");
     let repair = json(&old, &format!("storage repair {backup} --config {config}"), 1);
     assert_eq!([&repair["repaired"], &repair["lost"]].map(|list| list.as_array().unwrap().len()), [1, 1]);
-    assert!(run(&old, &["storage", "accept-loss", "s"], 2).contains("--yes"));
+    assert!(run(&old, &["storage", "accept-loss", "s"], 4).contains("--yes"));
     assert_eq!(json(&old, "storage accept-loss s --yes", 0)["accepted"][0]["key"], repair["lost"][0]["key"]);
     assert_eq!(texts(&old).await, ["first", "in the backup", "last"]);
     assert_eq!(json(&old, "cluster check-bucket", 0)["lost"][0]["accepted"], true);

@@ -22,7 +22,7 @@ use super::group::GroupReplica;
 use super::raft::{TypeConfig, Vote, from_log_id, from_log_vote, to_log_id, to_log_vote};
 use super::succession::Leaving;
 use super::waiters::Waiters;
-use braid_stream::ids::{GroupId, NodeId};
+use braid_stream::ids::NodeId;
 
 use crate::peer::{Lane, LinkError, Refusal};
 
