@@ -78,7 +78,7 @@ class Shell(Terminal):
         return "".join(self.do(step) for step in steps(section))
 
     def repeat(self, code, until, placeholders=None, flags="", exit_code=0):
-        """Repeats a command that changes nothing, until it prints these words."""
+        """Repeats a command until it has this exit code, and prints these words."""
 
         def prints_them():
             self.begin(code, placeholders, flags)
@@ -124,6 +124,10 @@ class Machine(Shell):
         """Adds settings above the tables of node.toml."""
         file = self.files / "node.toml"
         file.write_text(substitute(settings, self.replacements) + file.read_text())
+
+    def replace_members(self, tables):
+        file = self.files / "node.toml"
+        file.write_text(file.read_text().partition("\n[[cluster]]")[0] + tables)
 
     def crash(self):
         self.enter("kill -9 $node; wait $node || node=")

@@ -50,7 +50,10 @@ def test_one_node_grows_into_three_and_all_are_exchanged(site):
     site.join(2, "b", new_zone)
     site.join(3, "c", new_zone)
     assert "braid cluster replicate" in operator.do(DOCTOR, exit_code=4)
-    operator.follow("scaling.md#from-one-node-to-three")
+    advice = operator.follow("scaling.md#from-one-node-to-three")
+    operator.repeat(DOCTOR, "founds a second cluster", exit_code=4)
+    site.nodes[1].replace_members(advice[advice.index("\n[[cluster]]") :])
+    site.restart_each()
     assert "Any one node may fail" in operator.do(HEALTH)
     site.load.restart()
 
@@ -77,9 +80,9 @@ def test_streams_are_changed_and_nodes_are_restarted(site):
     operator.follow("operations.md#change-a-stream")
     operator.follow("scaling.md#move-a-shard")
     top, explain = steps("operations.md#a-shard-is-too-slow")
-    operator.watch(top, "of limit")
+    operator.watch(top, "OF LIMIT")
     operator.do(explain)
-    operator.do(find("operations.md#a-shard-is-too-slow", "--by-load"))
+    operator.repeat(find("operations.md#a-shard-is-too-slow", "--by-load"), "")
     operator.follow("resharding.md#splitting-and-merging-shards")
     assert open_shards(site) == 8
     operator.follow("resharding.md#by-load")
@@ -102,7 +105,7 @@ def test_streams_are_changed_and_nodes_are_restarted(site):
 def replace_the_ca(site, give_certificates):
     section = "security.md#replace-the-ca"
     check = find(section, "braid cluster replace-ca orders")
-    proceed = find(section, "--continue")
+    proceed = find(section, "orders --continue")
     shutil.copy(site.folder / "ca.pem", site.operator.directory / "old.pem")
 
     def distribute(next_step):
@@ -111,7 +114,7 @@ def replace_the_ca(site, give_certificates):
         site.operator.repeat(check, next_step)
         site.load.restart()
 
-    site.operator.do(find(section, "--begin"))
+    site.operator.do(find(section, "orders --begin"))
     site.operator.do(proceed, exit_code=4)
     distribute("All nodes trust the new CA")
     site.operator.do(proceed)
@@ -166,7 +169,8 @@ def test_users_are_made_and_the_ca_and_the_clusters_key_are_replaced(site):
     operator.enter("braid get clicks -n 1 --key-file ann.key")
 
     tail, verify, tag = steps("security.md#the-audit-log")
-    operator.do(verify)
+    [both_keys] = site.folder.glob("cluster.key.before-*")
+    operator.do(verify, {"orders/cluster.key": both_keys})
     operator.do(tag)
     operator.watch(tail, "ann")
     site.restart_all_and_find_each_record_once()
@@ -217,8 +221,9 @@ def restore(old, new, location):
         new.install(node)
     first, *others = new.nodes.values()
     printed = first.do(find(BACKUPS, "braid restore /"), {"/mnt/backups/braid": location})
+    command = re.search(r"^  (braid restore .*)", printed, re.MULTILINE)[1]
     for machine in others:
-        machine.enter(re.search(r"^  (braid restore .*)", printed, re.MULTILINE)[1])
+        machine.enter(command.replace("…", "/etc/braid/node.toml"))
     new.start()
     new.load.sent = old.load.sent
 
@@ -230,6 +235,7 @@ def test_a_backup_is_restored_in_a_drill_and_for_real(site, new_site, bucket, tm
     purge = find("tiered-storage.md#turn-it-off", "storage purge")
     operator.follow("security.md#encrypted-streams")
     site.wait_for_objects()
+    wait_for("the cluster has made a claim", lambda: any(found.key.endswith("claim") for found in bucket.objects(old_id)))
     # It watches the bucket for a minute.
     site.nodes[1].begin(purge, {"CLUSTER_ID": old_id}, "--yes")
 

@@ -66,7 +66,12 @@ fn behind_the_acknowledged(
         }
         let Some(reached) = position.filter(|_| !may_be_cut(page, bounds)) else { continue };
         // Reads skip trimmed records silently.
-        let reached = reached.max(bounds.trimmed_by(history, &read.stream, view, page.returned));
+        let trimmed = bounds.trimmed_by(history, &read.stream, view, page.returned);
+        // A trim that overtakes a read in a former home ends its page. It must then say that more follows.
+        if reached < trimmed && !page.page.records.is_empty() && page.page.behind_ms > 0 {
+            continue;
+        }
+        let reached = reached.max(trimmed);
         let there = view.next_at_least(page.invoked);
         if reached < there {
             let what = format!(

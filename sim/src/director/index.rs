@@ -15,6 +15,9 @@ impl Director {
     /// Removes one entry of each shard from all indexes: the oldest that its home has appended since its arrival.
     pub fn drop_index_entries(&self) {
         self.tell("all record indexes lack the oldest entry of each shard".to_owned());
+        // The nodes' health checks may read those records.
+        let alive = self.alive();
+        self.state().misread.extend(alive);
         self.edit_indexes(|_, group, shard, entries| {
             let arrived = group.sealed_extents(shard.id).last().map_or(Offset::ZERO, |extent| extent.end);
             if let Some(oldest) = entries.iter().position(|entry| entry.first >= arrived) {
