@@ -232,7 +232,9 @@ fn finding(facts: &Facts, id: NodeId, fault: Fault, affected: &[(GroupId, String
         Fault::Silent => {
             let Node { zone, client_address, groups, draining, .. } = &facts.nodes[&id];
             let summary = format!("Node {id} in zone {zone} does not answer at {client_address}.");
-            if groups.is_empty() {
+            // The catalog gives a replica to its new node before that votes.
+            let still_votes = affected.iter().any(|(group, _)| voters(facts, *group).contains(&id));
+            if groups.is_empty() && !still_votes {
                 let urgency = if *draining { Urgency::Note } else { Urgency::Soon };
                 let impact = "It has no replicas, so no records are affected.".into();
                 return Finding { urgency, summary, impact, steps: start_or_remove(id) };

@@ -466,7 +466,13 @@ const CHECKS: &[Row] = &[
             facts.fail_check(1, HealthCheck::LostRecords, Some(2), &["orders"], "object 9 is corrupt");
         },
         &[
-            (Now, &["object 7 is missing. It affects stream clicks.", "takes it back: braid storage accept-loss --deep clicks"]),
+            (
+                Now,
+                &[
+                    "object 7 is missing. It affects stream clicks.",
+                    "takes it back: braid storage accept-loss --deep clicks",
+                ],
+            ),
             (Now, &["object 9 is corrupt", "This deletes nothing: braid storage repair"]),
         ],
     ),
@@ -659,6 +665,15 @@ const SETTINGS: &[Row] = &[
 fn text(finding: &Finding) -> String {
     let steps = finding.steps.iter().flat_map(|step| [Some(step.instruction.as_str()), step.command.as_deref()]);
     [finding.summary.as_str(), finding.impact.as_str()].into_iter().chain(steps.flatten()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_dead_node_is_a_problem_for_as_long_as_it_votes() {
+    let mut facts = well();
+    facts.stop(3);
+    facts.node(3).draining = true;
+    facts.node(3).groups.clear();
+    assert!(diagnose(&facts).iter().any(|finding| finding.is_problem() && finding.summary.starts_with("Node 3")));
 }
 
 #[test]

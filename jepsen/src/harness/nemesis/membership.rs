@@ -61,7 +61,8 @@ impl<'a> Guest<'a> {
         self.node.remove().await?;
         let outcome = outcome?;
         retry("the new node's removal", || async {
-            if member(self.testbed, self.node.id).await?.standing != NodeStanding::Removed {
+            let standing = member(self.testbed, self.node.id).await?.standing;
+            if !matches!(standing, NodeStanding::Removed | NodeStanding::Replaced) {
                 self.testbed.client.remove_node(self.node.id).await?;
             }
             Ok(())
