@@ -17,7 +17,9 @@ class Bucket:
             "s3://backups/": "s3://lake/backups/",
         }
         key, secret = self.KEY.split(":")
-        s3 = boto3.resource("s3", "eu-west-1", endpoint_url=endpoint, aws_access_key_id=key, aws_secret_access_key=secret)
+        s3 = boto3.resource(
+            "s3", "eu-west-1", endpoint_url=endpoint, aws_access_key_id=key, aws_secret_access_key=secret
+        )
         self._objects = s3.Bucket("lake").objects
 
     def objects(self, cluster_id):

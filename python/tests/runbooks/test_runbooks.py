@@ -235,7 +235,9 @@ def test_a_backup_is_restored_in_a_drill_and_for_real(site, new_site, bucket, tm
     purge = find("tiered-storage.md#turn-it-off", "storage purge")
     operator.follow("security.md#encrypted-streams")
     site.wait_for_objects()
-    wait_for("the cluster has made a claim", lambda: any(found.key.endswith("claim") for found in bucket.objects(old_id)))
+    wait_for(
+        "the cluster has made a claim", lambda: any(found.key.endswith("claim") for found in bucket.objects(old_id))
+    )
     # It watches the bucket for a minute.
     site.nodes[1].begin(purge, {"CLUSTER_ID": old_id}, "--yes")
 
