@@ -141,7 +141,7 @@ fn hint_for(reason: Reason) -> Option<&'static str> {
         Reason::VersionConflict => Some("Somebody changed it at the same time. Repeat the command."),
         Reason::UserNotFound => Some("`braid access user list` shows the users and their keys."),
         Reason::Damaged => Some(
-            "A node repairs its log from another replica, but not an object. See docs/operate/operations.md, \"Corrupt data\".",
+            "A node repairs its log from another replica. `braid storage repair` puts an object back. See docs/operate/operations.md, \"Corrupt data\".",
         ),
         _ => None,
     }

@@ -135,7 +135,8 @@ async fn holdings<'a>(client: &'a Client, only: Option<&str>) -> Result<Vec<Hold
     if let Some(only) = only
         && !catalog.streams().any(|stream| is_wanted(&stream.name))
     {
-        return Err(BackupError::Refused(format!("there is no stream {only:?}")));
+        client.describe_stream(only).await?;
+        return Err(BackupError::Refused(format!("stream {only:?} is new: try again")));
     }
     let mut holdings = Vec::new();
     for &group in &copy.groups {

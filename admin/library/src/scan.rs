@@ -44,6 +44,15 @@ pub struct Scan {
 impl Scan {
     /// Reads `shards`, several at a time. Returns one receiver of pages for each, in the same order.
     pub fn shards(&self, shards: Vec<(ShardId, Position)>) -> Vec<(ShardId, mpsc::Receiver<Page>)> {
+        self.shards_with_gaps(shards, |_, _| {})
+    }
+
+    /// The same. It calls `on_gap` whenever it passes over a number of records whose loss is accepted.
+    pub fn shards_with_gaps(
+        &self,
+        shards: Vec<(ShardId, Position)>,
+        on_gap: impl Fn(ShardId, u64) + Copy + Send + 'static,
+    ) -> Vec<(ShardId, mpsc::Receiver<Page>)> {
         let permits = Arc::new(Semaphore::new(CONCURRENT));
         // Tasks must get their permits in the order of the shards: the caller may take the pages in that order.
         let mut receivers = Vec::new();
@@ -57,7 +66,7 @@ impl Scan {
             for (reader, out) in readers {
                 let permit = permits.clone().acquire_owned().await.expect("never closed");
                 tokio::spawn(async move {
-                    reader.run(out).await;
+                    reader.run(out, on_gap).await;
                     drop(permit);
                 });
             }
@@ -83,7 +92,7 @@ impl Reader {
         Reader { scan, shard, from, iterator: None, renewed: false, node: 0, channel: None }
     }
 
-    async fn run(mut self, out: mpsc::Sender<Page>) {
+    async fn run(mut self, out: mpsc::Sender<Page>, on_gap: impl Fn(ShardId, u64)) {
         let mut last_success = Instant::now();
         loop {
             let paced = Instant::now() + READ_INTERVAL;
@@ -92,6 +101,9 @@ impl Reader {
                     if let Err(e) = self.moved(&answer) {
                         let _ = out.send(Err(e)).await;
                         return;
+                    }
+                    if let Some(gap) = answer.gap {
+                        on_gap(self.shard, gap.end_offset.saturating_sub(gap.first_offset));
                     }
                     let end = answer.next_shard_iterator.is_empty() || answer.millis_behind_latest == 0;
                     if !answer.records.is_empty() && out.send(Ok(answer.records)).await.is_err() {

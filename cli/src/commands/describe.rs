@@ -119,7 +119,7 @@ impl Details {
             ("created", time::utc(unix_ms(self.stream.created))),
         ];
         if self.stream.deletion_protection {
-            rows.push(("deletion protection", "on".into()));
+            rows.push(("protection", "it can't be deleted".into()));
         }
         if let Some(producer) = &self.stream.only_producer {
             rows.push(("written by", format!("producer {producer} only")));

@@ -15,12 +15,13 @@ use braid_proto::v1;
 use futures_util::StreamExt;
 use futures_util::stream;
 use indicatif::ProgressBar;
+use tokio::sync::mpsc;
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::record::Shown;
 use crate::output::terminal;
-use crate::output::{Format, progress};
+use crate::output::{Format, print_warning, progress};
 use crate::records::chunks::{Assembly, AssemblyError, PieceKey};
 use crate::units::size::bytes_text;
 use crate::units::time::Moment;
@@ -208,6 +209,12 @@ async fn any_node(client: &Client) -> Vec<String> {
     addresses
 }
 
+fn read_shards(scan: &Scan, shards: Vec<(ShardId, Position)>, format: Format) -> Vec<(ShardId, mpsc::Receiver<Page>)> {
+    scan.shards_with_gaps(shards, move |shard, count| {
+        print_warning(&format!("{shard}: {count} records are lost, and are skipped"), format);
+    })
+}
+
 async fn print(
     scan: &Scan,
     shards: Vec<(ShardId, Position)>,
@@ -219,7 +226,7 @@ async fn print(
     let mut left = args.limit.unwrap_or(u64::MAX);
     // Records on a terminal are their own progress.
     let bar = if io::stdout().is_terminal() { ProgressBar::hidden() } else { progress(None) };
-    for (shard, mut pages) in scan.shards(shards) {
+    for (shard, mut pages) in read_shards(scan, shards, format) {
         'shard: while left > 0
             && let Some(page) = pages.recv().await
         {
@@ -283,7 +290,7 @@ async fn assemble(
     let file = File::create(&unfinished).map_err(cant_write)?;
     let mut assembly = Assembly::default();
     let bar = progress(None);
-    let pages = scan.shards(shards).into_iter().map(|(_, pages)| {
+    let pages = read_shards(scan, shards, format).into_iter().map(|(_, pages)| {
         Box::pin(stream::unfold(pages, |mut pages| async move { pages.recv().await.map(|page| (page, pages)) }))
     });
     let mut pages = stream::select_all(pages);

@@ -7,6 +7,7 @@ use braid_stream::command::{SetSettings, ShardTrim};
 use braid_stream::extent::{HandOver, SealExtents};
 use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
 use braid_stream::throttle::Tokens;
+use braid_stream::tier::ObjectId;
 use serde::{Deserialize, Serialize};
 
 use super::{GroupStorage, ReaderPlace};
@@ -28,10 +29,12 @@ pub enum ExtentCall {
     Storage(Option<StreamId>),
     /// The caller's disk runs short.
     ShortOfSpace,
-    /// From feature level 17 on, like the next one.
+    /// From feature level 17 on, like the next two.
     SetLosses(LossRequest),
     /// Succeeds if the leader knows that tiering is turned off, and the group has no objects.
     HasLeftBucket,
+    /// A check of the bucket or a backup has not found this object.
+    Suspect(ObjectId),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -35,7 +35,8 @@ pub enum JoinError {
     Copied { path: PathBuf, address: String },
     /// The file `path` names cluster `mine`, and every contact belongs to cluster `theirs`.
     #[error(
-        "{}: this data directory belongs to cluster {}; the nodes that the configuration names belong to {}",
+        "{}: this data directory belongs to cluster {}; the nodes that the configuration names belong to {}. After a \
+         restore, all nodes need the same --cluster",
         path.display(), hex(mine), hex(theirs)
     )]
     OtherCluster { path: PathBuf, mine: [u8; 16], theirs: Bytes },

@@ -36,6 +36,7 @@ impl Service {
             ExtentCall::Storage(only) => self.tiering.measure_storage(group, only).await,
             ExtentCall::ShortOfSpace => Ok(self.tiering.note_short_of_space(id)),
             ExtentCall::SetLosses(request) => self.tiering.set_losses(group, request).await,
+            ExtentCall::Suspect(object) => self.tiering.suspect(id, object).await,
             ExtentCall::HasLeftBucket => self.tiering.has_left_bucket(group),
         }
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_stream::catalog::Claim;
-use braid_stream::{Catalog, ClusterId};
+use braid_stream::{Catalog, ClusterId, Level};
 
 use super::ObjectError;
 use super::leader::{ROUND, Tiering};
@@ -116,6 +116,11 @@ impl Tiering {
         let stored = StoredClaim { claim, period_ms: period(self.interval).as_millis() as u64 };
         self.store.write_claim(cluster_id(catalog), stored).await
     }
+}
+
+/// Without a claim, the cluster's objects would look like those of a former one.
+pub fn awaits_first_claim(catalog: &CatalogHandle) -> bool {
+    catalog.state(|c| c.level() >= Level::OPERATIONS && c.claim().nonce == 0)
 }
 
 pub fn cluster_id(catalog: &CatalogHandle) -> ClusterId {

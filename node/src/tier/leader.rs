@@ -15,7 +15,7 @@ use braid_stream::{Applied, Catalog, GroupCommand, GroupId, StreamId};
 use tokio::sync::Semaphore;
 
 use super::backlog::Backlog;
-use super::claim::{Probation, cluster_id};
+use super::claim::{Probation, awaits_first_claim, cluster_id};
 use super::digest::Digest;
 use super::lookup::Hints;
 use super::sweep::SweepSchedule;
@@ -125,7 +125,7 @@ pub(super) struct Retention {
 impl TierLeader {
     /// Runs a job's round. After a failure, it keeps the cause for operators, and pauses.
     pub async fn run(&self, job: &'static str, round: impl Future<Output = Result<(), Failure>>) {
-        if !self.tiering.has_passed_probation(&self.catalog).await {
+        if !self.tiering.has_passed_probation(&self.catalog).await || awaits_first_claim(&self.catalog) {
             return;
         }
         let error = match round.await {

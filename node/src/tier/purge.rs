@@ -13,7 +13,7 @@ use super::{ObjectError, ObjectStore};
 
 const DELETES_AT_ONCE: usize = 16;
 
-/// What a cluster's [claim](super::claim) says about it.
+/// What a cluster's claim says about it.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Activity {
     Running,

@@ -71,7 +71,10 @@ impl TierLeader {
         }
         let applied = self.group.state(|state| state.applied().unwrap_or(0));
         let last = if ids.len() < count { None } else { ids.last().copied() };
-        self.note_missing(&ids, after.next()..=last.unwrap_or(ObjectId(u64::MAX))).await?;
+        let listed = after.next()..=last.unwrap_or(ObjectId(u64::MAX));
+        // An empty folder must not make it read all manifests.
+        let walked = ids.first().zip(ids.last()).map_or(ObjectId(0)..=ObjectId(0), |(first, last)| *first..=*last);
+        self.note_missing(walked, |id| listed.contains(&id) && ids.binary_search(&id).is_err()).await?;
         self.progress(|progress| progress.sweep.advance(last, applied, Instant::now() + self.tiering.interval));
         Ok(())
     }
@@ -116,20 +119,19 @@ impl TierLeader {
         Ok(ids.iter().copied().filter(is_orphan).collect())
     }
 
-    /// Notes one evicted object of each stream that is within `listed`, and not among `ids`.
-    async fn note_missing(&self, ids: &[ObjectId], listed: RangeInclusive<ObjectId>) -> Result<(), ObjectError> {
-        // An empty folder must not make it read all manifests.
-        let walked = ids.first().zip(ids.last()).map_or(ObjectId(0)..=ObjectId(0), |(first, last)| *first..=*last);
+    /// Notes one evicted object of each stream that `is_absent`. It reads only the manifests that may list ids of `walked`.
+    pub async fn note_missing(
+        &self,
+        walked: RangeInclusive<ObjectId>,
+        is_absent: impl Fn(ObjectId) -> bool,
+    ) -> Result<(), ObjectError> {
         for stream in self.group.state(|state| Vec::from_iter(state.tier().streams.keys().copied())) {
             let root = self.group.state(|state| state.tier().evicted_rows(stream).to_listing());
             let folder = &self.stream_folder(stream);
             let tree = Tree::walk(root, |manifest| self.read_if_within(folder, manifest, walked.clone())).await?;
             let unread = tree.lost.iter().map(|(manifest, _)| manifest).filter(|lost| !folder.accepted.covers(lost));
-            let absent = tree.files.iter().filter(|file| {
-                listed.contains(&file.id)
-                    && ids.binary_search(&file.id).is_err()
-                    && folder.accepted.kind_of(file.id).is_none()
-            });
+            let absent =
+                tree.files.iter().filter(|file| is_absent(file.id) && folder.accepted.kind_of(file.id).is_none());
             if let Some(file) = absent.chain(unread.map(|manifest| &manifest.file)).next() {
                 self.progress(|progress| progress.sweep.missing.insert(stream, file.last_ms));
             }

@@ -11,7 +11,7 @@ use braid_env::time::{self, Instant};
 use braid_sim::inspect;
 use braid_sim::world::Crash;
 use braid_stream::tier::manifest::Listing;
-use futures_util::future::select;
+use futures_util::future::{BoxFuture, select};
 
 use crate::stage::{RECORD_BYTES, SECOND, Stage, play};
 
@@ -97,6 +97,21 @@ fn a_hung_disk_is_a_finding_without_any_client() {
 }
 
 #[test]
+fn a_lost_quorum_is_a_finding_that_names_its_stream_without_any_client() {
+    play(
+        |_| {},
+        async |stage| {
+            let others = stage.world.nodes().into_iter().filter(|node| *node != stage.leader().unwrap() % 3 + 1);
+            let others = Vec::from_iter(others);
+            others.iter().for_each(|node| stage.world.crash(*node, Crash::Killed, Survive::Everything));
+            stage.await_finding(NOTICE, &["Nothing has been committed", "It affects stream s."]).await;
+            others.iter().for_each(|node| _ = stage.world.start(*node));
+            stage.await_well().await;
+        },
+    );
+}
+
+#[test]
 fn failing_puts_are_a_finding_that_names_their_stream() {
     play(
         |_| {},
@@ -170,16 +185,27 @@ fn a_lost_object_is_found_without_a_reader_and_is_a_finding_until_it_is_back() {
 
 #[test]
 fn the_sweep_finds_a_missing_object_among_many() {
+    // A new leader sweeps soon.
+    lose_one_of_many(|stage| Box::pin(stage.restart()));
+}
+
+#[test]
+fn what_a_check_of_the_bucket_has_found_is_a_finding() {
+    lose_one_of_many(|stage| {
+        Box::pin(async { assert_eq!(braid_backup::check_bucket(&stage.client, false).await.unwrap().lost.len(), 1) })
+    });
+}
+
+fn lose_one_of_many(find: fn(&Stage) -> BoxFuture<'_, ()>) {
     play(
         |config| config.segment_bytes = 2 * RECORD_BYTES,
-        async |stage| {
+        async move |stage| {
             stage.put(0..140).await;
             stage.evicted().await;
             let is_object = |(_, bytes): &(String, bytes::Bytes)| Listing::decode(bytes).is_err();
             let (key, content) = stage.objects().into_iter().filter(is_object).nth(20).unwrap();
             stage.world.bucket.set(&key, None);
-            // A new leader sweeps soon.
-            stage.restart().await;
+            find(&stage).await;
             stage.await_finding(NOTICE, &["Records are unreadable", &key]).await;
             stage.world.bucket.set(&key, Some(content));
         },

@@ -229,12 +229,13 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     }
     let paused: Vec<String> = catalog.resources().keys().map(ToString::to_string).collect();
     let revived = Revived::find(&store, &backup, &catalog, &tables).await?;
-    if config.replicas() == 1 && catalog.is_replicated() {
+    if backup.groups.iter().any(|copy| !copy.lost.is_empty()) {
         print_warning(
-            "[[cluster]] has fewer than three nodes, so the new cluster keeps one copy of each record",
+            "this backup lacks objects that its cluster had lost: `braid backup verify` names their streams",
             format,
         );
     }
+    let has_fewer_copies = config.replicas() == 1 && catalog.is_replicated();
     let restored = restore(config, &store, &backup, args.cluster);
     let restored = waiting("restoring the node".into(), restored).await?;
     let (cluster, groups, longer) = (restored.cluster, restored.groups, Duration::from_millis(restored.longer_ms));
@@ -253,6 +254,9 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     }
     print_line(&format!("node {node} is restored from {}, with {groups} groups", backup.name()))?;
     print_line("The restored shards are closed. New records go to new shards with the same hash ranges.")?;
+    if has_fewer_copies {
+        print_line("[[cluster]] has fewer than three nodes, so the new cluster keeps one copy of each record.")?;
+    }
     if !longer.is_zero() {
         let longer = duration_text(longer);
         print_line(&format!(

@@ -100,11 +100,12 @@ fn next_step(path: &Path, names: &[String], nodes: &[NodeKeys]) -> Result<Next, 
     let newest = &names[0];
     let outdated = select(nodes, |node| !node.cluster_keys.iter().map(|key| &key.name).eq(names));
     if !outdated.is_empty() {
-        let instruction = format!(
-            "Next: copy {file} over the cluster_key file of {}, and restart one node at a time:\n  \
-             braid safe-to-stop NODE && sudo systemctl restart braid",
-            nodes_text(&outdated)
-        );
+        let restart = match nodes {
+            [_] => "restart it. Clients wait meanwhile:\n  sudo systemctl restart braid",
+            _ => "restart one node at a time:\n  braid safe-to-stop NODE && sudo systemctl restart braid",
+        };
+        let instruction =
+            format!("Next: copy {file} over the cluster_key file of {}, and {restart}", nodes_text(&outdated));
         return Ok(Next { step: "distribute", nodes: outdated, instruction });
     }
     if names.len() == 1 {

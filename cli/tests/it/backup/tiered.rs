@@ -176,6 +176,9 @@ async fn lost_objects_are_repaired_or_given_up() {
     assert!(run(&old, &["storage", "accept-loss", "s"], 4).contains("--yes"));
     assert_eq!(json(&old, "storage accept-loss s --yes", 0)["accepted"][0]["key"], repair["lost"][0]["key"]);
     assert_eq!(texts(&old).await, ["first", "in the backup", "last"]);
+    let got = old.braid(&["get", "s"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&got.stderr).contains("1 records are lost"), "{got:?}");
+    assert!(run(&old, &["storage", "accept-loss", "nope"], 3).contains("nope"));
     assert_eq!(json(&old, "cluster check-bucket", 0)["lost"][0]["accepted"], true);
     assert_eq!(json(&old, &format!("backup create {backup}"), 0)["recorded"], true);
     assert_eq!(braid(&["backup", "verify", &backup]).unwrap()["streams_with_lost_objects"][0], "s");

@@ -36,7 +36,7 @@ impl Admin {
         if catalog.is_tiered() {
             for (node, marker) in self.tiering.ask_markers(&handle).await {
                 let has_store = marker.is_some_and(|marker| marker.is_ok_and(|bytes| !bytes.is_empty()));
-                if !has_store && copies.iter().any(|copy| copy.to == node) {
+                if !has_store && answers.contains_key(&node) && copies.iter().any(|copy| copy.to == node) {
                     obstacles.insert(format!("node {node} can't read the cluster's object store"));
                 }
             }

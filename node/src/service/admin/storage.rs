@@ -125,7 +125,14 @@ impl Admin {
         }
         let bytes = (range.end - range.start).min(PIECE_BYTES_MAX);
         call.hold(&self.memory, bytes)?;
-        Ok(self.folder(group)?.get(id, range.start..range.start + bytes).await?)
+        let found = self.folder(group)?.get(id, range.start..range.start + bytes).await?;
+        if found.is_err() && self.cluster.in_catalog(|c| c.level() >= Level::OPERATIONS) {
+            let call = &Call::of_node(Instant::now() + REPORT);
+            let serve = |_| self.tiering.suspect(group, id).boxed();
+            // If this fails, the next sweep finds a missing object.
+            let _ = self.cluster.ask_group(call, group, &ExtentCall::Suspect(id), &serve).await;
+        }
+        Ok(found)
     }
 
     pub async fn list_objects(&self, group: GroupId, after: ObjectId) -> Result<Vec<ObjectId>, Error> {

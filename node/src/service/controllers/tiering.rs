@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_stream::catalog::StorageChange;
+use braid_stream::tier::ObjectId;
 use braid_stream::{Catalog, CatalogCommand, GroupId, Level, NodeId, StreamId};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -225,6 +226,14 @@ impl TieredStorage {
             Err(_) if !group.is_leader() => RouteError::NoLeader(group.id()).into(),
             Err(error) => Error::new(Reason::NotPossible, error.to_string()),
         })
+    }
+
+    /// Runs on the group's leader: has the health checks try the object.
+    pub async fn suspect(&self, group: GroupId, object: ObjectId) -> Result<ExtentReply, Error> {
+        if let Some(leader) = self.tier_leader(group) {
+            leader.note_missing(object..=object, |id| id == object).await?;
+        }
+        Ok(ExtentReply::Done)
     }
 
     /// Runs on a replica. If its disk runs short, it asks the leader to evict early.

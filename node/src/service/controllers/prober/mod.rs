@@ -78,6 +78,7 @@ impl Prober {
         led.retain(|replica| replica.is_leader());
         let commits = join_all(led.iter().map(|replica| commit_symptom(groups, replica))).await;
         let mut symptoms = Vec::from_iter(commits.into_iter().flatten());
+        symptoms.extend(groups.all().iter().filter_map(|replica| leaderless_symptom(groups, replica)));
         symptoms.extend(self.disk_symptom(groups));
         symptoms.extend(led.iter().filter_map(|replica| self.tiering_symptom(groups, replica.id())));
         symptoms.extend(self.tiering_start_symptom(catalog));
@@ -148,6 +149,18 @@ async fn commit_symptom(groups: &Groups, replica: &GroupReplica) -> Option<Sympt
         streams: streams_in(groups, replica.id()),
         ..Symptom::new(Check::Commit, cause)
     })
+}
+
+/// The other findings about such a group can't name its streams.
+fn leaderless_symptom(groups: &Groups, replica: &GroupReplica) -> Option<Symptom> {
+    let streams = replica.status().replica.leader.is_none().then(|| streams_in(groups, replica.id()))?;
+    let symptom = Symptom {
+        group: Some(replica.id()),
+        grace: GRACE,
+        streams,
+        ..Symptom::new(Check::Commit, "there is no leader")
+    };
+    (!symptom.streams.is_empty()).then_some(symptom)
 }
 
 /// The streams that have records or open shards in this node's replica of the group.

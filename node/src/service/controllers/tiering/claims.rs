@@ -15,12 +15,15 @@ use futures_util::future::join_all;
 use super::{PROBE, TieredStorage};
 use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason};
 use crate::replication::{CatalogHandle, GroupHandle};
+use crate::tier::claim::awaits_first_claim;
 
 impl TieredStorage {
-    /// Runs on every node, so that each sees its cluster's first claim as early as it can.
+    /// Runs on every node, so that each sees its cluster's first claim as early as it can. The first one can't wait for a
+    /// renewal, because uploads wait for it.
     pub async fn watch_claim(&self, catalog: &CatalogHandle) {
-        if let Ok(tiering) = self.configured() {
-            tiering.has_passed_probation(catalog).await;
+        let Ok(tiering) = self.configured() else { return };
+        if tiering.has_passed_probation(catalog).await && catalog.is_leader() && awaits_first_claim(catalog) {
+            self.renew_claim(catalog).await;
         }
     }
 
