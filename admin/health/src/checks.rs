@@ -88,11 +88,13 @@ fn is_explained(report: &Report, failed: &FailedCheck) -> bool {
     }
 }
 
-/// A node that is cut off may still believe that it leads.
+/// A node that is cut off may still believe that it leads, or that nobody does.
 fn is_outdated(facts: &Facts, node: NodeId, failed: &FailedCheck) -> bool {
     use HealthCheck::{Commit, Limits, Read, Tiering};
     let leader = failed.group.and_then(|group| facts.groups.get(&group)?.leader);
-    matches!(failed.check, Commit | Read | Tiering | Limits) && leader.is_some_and(|leader| leader != node)
+    let is_alive = |leader| facts.nodes.get(&leader).is_some_and(|node| node.report.is_some() || node.answers_peers);
+    matches!(failed.check, Commit | Read | Tiering | Limits)
+        && leader.is_some_and(|leader| leader != node && is_alive(leader))
 }
 
 impl<'a> Failure<'a> {

@@ -229,12 +229,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     }
     let paused: Vec<String> = catalog.resources().keys().map(ToString::to_string).collect();
     let revived = Revived::find(&store, &backup, &catalog, &tables).await?;
-    if backup.groups.iter().any(|copy| !copy.lost.is_empty()) {
-        print_warning(
-            "this backup lacks objects that its cluster had lost: `braid backup verify` names their streams",
-            format,
-        );
-    }
+    warn_of_lost_objects(&backup, format);
     let has_fewer_copies = config.replicas() == 1 && catalog.is_replicated();
     let restored = restore(config, &store, &backup, args.cluster);
     let restored = waiting("restoring the node".into(), restored).await?;
@@ -308,6 +303,15 @@ fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failur
 pub fn cluster_id(text: &str) -> Result<ClusterId, String> {
     let id = (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok()).flatten();
     id.map(|id| ClusterId(id.to_be_bytes())).ok_or_else(|| "a cluster's id has 32 hexadecimal digits".into())
+}
+
+fn warn_of_lost_objects(backup: &Backup, format: Format) {
+    if backup.groups.iter().any(|copy| !copy.lost.is_empty()) {
+        print_warning(
+            "this backup lacks objects that its cluster had lost: `braid backup verify` names their streams",
+            format,
+        );
+    }
 }
 
 impl From<BackupError> for Failure {

@@ -19,6 +19,7 @@ use super::tiering::TieredStorage;
 use crate::call::Check;
 use crate::config::NodeConfig;
 use crate::maintenance::space::DiskSpace;
+use crate::peer::LinkState;
 use crate::replication::{CatalogHandle, GroupReplica, Groups};
 use crate::service::checks::{Checks, Source, Symptom};
 use crate::service::cluster::Cluster;
@@ -78,7 +79,7 @@ impl Prober {
         led.retain(|replica| replica.is_leader());
         let commits = join_all(led.iter().map(|replica| commit_symptom(groups, replica))).await;
         let mut symptoms = Vec::from_iter(commits.into_iter().flatten());
-        symptoms.extend(groups.all().iter().filter_map(|replica| leaderless_symptom(groups, replica)));
+        symptoms.extend(groups.all().iter().filter_map(|replica| leaderless_symptom(catalog, groups, replica)));
         symptoms.extend(self.disk_symptom(groups));
         symptoms.extend(led.iter().filter_map(|replica| self.tiering_symptom(groups, replica.id())));
         symptoms.extend(self.tiering_start_symptom(catalog));
@@ -152,15 +153,19 @@ async fn commit_symptom(groups: &Groups, replica: &GroupReplica) -> Option<Sympt
 }
 
 /// The other findings about such a group can't name its streams.
-fn leaderless_symptom(groups: &Groups, replica: &GroupReplica) -> Option<Symptom> {
-    let streams = replica.status().replica.leader.is_none().then(|| streams_in(groups, replica.id()))?;
-    let symptom = Symptom {
+fn leaderless_symptom(catalog: &CatalogHandle, groups: &Groups, replica: &GroupReplica) -> Option<Symptom> {
+    let links = catalog.links().directory().health().connectivity(Instant::now());
+    // A follower remembers a dead leader until another one is elected.
+    if replica.status().replica.leader.is_some_and(|leader| links.link_to(leader) != LinkState::Down) {
+        return None;
+    }
+    let streams = Some(streams_in(groups, replica.id())).filter(|streams| !streams.is_empty())?;
+    Some(Symptom {
         group: Some(replica.id()),
         grace: GRACE,
         streams,
-        ..Symptom::new(Check::Commit, "there is no leader")
-    };
-    (!symptom.streams.is_empty()).then_some(symptom)
+        ..Symptom::new(Check::Commit, "no leader answers")
+    })
 }
 
 /// The streams that have records or open shards in this node's replica of the group.
