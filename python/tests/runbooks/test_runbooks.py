@@ -256,6 +256,8 @@ def test_a_backup_is_restored_in_a_drill_and_for_real(site, new_site, bucket, tm
     (operator.directory / "s3.key").write_text(bucket.KEY)
     for words in ("braid backup create /mnt", "braid backup verify /mnt", "braid backup create s3:"):
         operator.do(find(BACKUPS, words))
+    verify = find("verify.md#after-a-release-that-erased-records", "braid backup verify")
+    assert "lacks records" not in operator.do(verify, flags="/mnt/backups/braid")
     assert "is running" in site.nodes[1].finish(exit_code=4)
     site.restart_all_and_find_each_record_once()
     site.stop()
