@@ -132,6 +132,8 @@ fn a_query_joins_only_what_its_owner_may_read(shell: &Shell) {
 fn the_doctor_works_with_a_key_that_may_not_list_resources(shell: &Shell) {
     shell
         .run("braid access user set operator --allow 'braid:*Status'; braid access key create operator > operator.key");
-    shell
-        .until("braid doctor --key-file operator.key", &["Deliveries, triggers and queries could not all be examined"]);
+    shell.until(
+        "braid doctor --key-file operator.key",
+        &["Some deliveries, triggers and queries could not be examined"],
+    );
 }
