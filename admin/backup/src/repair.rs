@@ -190,14 +190,13 @@ struct Copies<'a> {
 
 impl<'a> Copies<'a> {
     async fn list(store: &'a Store) -> Result<Copies<'a>, BackupError> {
-        // This fails if there is no backup.
-        if let Err(error) = store.open(None).await
-            && !matches!(error, BackupError::Damaged { .. })
-        {
-            return Err(error);
+        let names = store.names().await?;
+        if names.is_empty() {
+            // This fails, and says that there is no backup.
+            store.open(None).await?;
         }
         let mut parts = BTreeMap::<_, Vec<Part>>::new();
-        for name in store.names().await? {
+        for name in names {
             let backup = match store.open(Some(&name)).await {
                 Err(BackupError::Damaged { .. }) => continue,
                 opened => opened?,

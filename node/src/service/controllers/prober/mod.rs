@@ -79,7 +79,7 @@ impl Prober {
         led.retain(|replica| replica.is_leader());
         let commits = join_all(led.iter().map(|replica| commit_symptom(groups, replica))).await;
         let mut symptoms = Vec::from_iter(commits.into_iter().flatten());
-        symptoms.extend(groups.all().iter().filter_map(|replica| leaderless_symptom(catalog, groups, replica)));
+        symptoms.extend(leaderless_symptoms(catalog, groups));
         symptoms.extend(self.disk_symptom(groups));
         symptoms.extend(led.iter().filter_map(|replica| self.tiering_symptom(groups, replica.id())));
         symptoms.extend(self.tiering_start_symptom(catalog));
@@ -152,20 +152,22 @@ async fn commit_symptom(groups: &Groups, replica: &GroupReplica) -> Option<Sympt
     })
 }
 
-/// The other findings about such a group can't name its streams.
-fn leaderless_symptom(catalog: &CatalogHandle, groups: &Groups, replica: &GroupReplica) -> Option<Symptom> {
+/// Names the streams of groups without a leader. The doctor's other findings about these groups can't.
+fn leaderless_symptoms(catalog: &CatalogHandle, groups: &Groups) -> Vec<Symptom> {
     let links = catalog.links().directory().health().connectivity(Instant::now());
-    // A follower remembers a dead leader until another one is elected.
-    if replica.status().replica.leader.is_some_and(|leader| links.link_to(leader) != LinkState::Down) {
-        return None;
+    let mut symptoms = Vec::new();
+    for replica in groups.all() {
+        // A follower remembers a dead leader until another one is elected.
+        if replica.status().replica.leader.is_some_and(|leader| links.link_to(leader) != LinkState::Down) {
+            continue;
+        }
+        let streams = streams_in(groups, replica.id());
+        if !streams.is_empty() {
+            let symptom = Symptom::new(Check::Commit, "no leader answers");
+            symptoms.push(Symptom { group: Some(replica.id()), grace: GRACE, streams, ..symptom });
+        }
     }
-    let streams = Some(streams_in(groups, replica.id())).filter(|streams| !streams.is_empty())?;
-    Some(Symptom {
-        group: Some(replica.id()),
-        grace: GRACE,
-        streams,
-        ..Symptom::new(Check::Commit, "no leader answers")
-    })
+    symptoms
 }
 
 /// The streams that have records or open shards in this node's replica of the group.
