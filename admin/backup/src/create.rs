@@ -99,7 +99,8 @@ pub async fn create(
     let catalog = writer.whole(format!("{name}-catalog"), vec![cut.catalog.state]).await?;
     let backup = writer.complete(Backup::new(cut.catalog.cluster_id, taken_ms, catalog, groups)).await?;
     // An older backup may have the last copy of what this one lacks.
-    if let Some(keep) = keep.filter(|_| lost.iter().all(|lost| lost.is_accepted)) {
+    let may_prune = lost.iter().all(|lost| lost.is_accepted);
+    if may_prune && let Some(keep) = keep {
         writer.keep(&backup, keep).await?;
     }
     Ok(Created { backup, copied_bytes: writer.written_bytes(), lost })

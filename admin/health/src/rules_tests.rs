@@ -736,7 +736,8 @@ fn healing_is_never_advised_to_undo_itself() {
 
 #[test]
 fn a_new_node_calls_for_a_rebalance() {
-    let (mut facts, unused) = (well(), crate::single_copy::unused_node);
+    let mut facts = well();
+    let unused = crate::single_copy::unused_node;
     assert_eq!(unused(&facts), None);
     facts.join(4, "a");
     assert!(text(&unused(&facts).unwrap()).contains("braid cluster rebalance"));

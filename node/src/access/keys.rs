@@ -194,7 +194,8 @@ impl Keys {
     ) -> Result<TemporaryKey, KeyRefused> {
         let cluster_keys = self.0.cluster_keys.as_ref().ok_or(KeyRefused::Unknown)?;
         let known = self.certain_user(user)?;
-        let (until_s, made_with) = (self.0.clock.now_ms() / 1000 + valid.as_secs(), cluster_keys.current(active));
+        let until_s = self.0.clock.now_ms() / 1000 + valid.as_secs();
+        let made_with = cluster_keys.current(active);
         let id = Temporary { user: user.clone(), until_s, made_with }.id();
         let secret = cluster_keys.access_secret(made_with, &id).ok_or(KeyRefused::Unknown)?;
         let user = Arc::new(User { key: id.clone(), ..User::clone(&known) });

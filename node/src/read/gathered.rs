@@ -50,7 +50,7 @@ impl Gathered<'_> {
         self.full = self.full || (late && !planted(Bug::PageWithoutEnd));
     }
 
-    /// Passes over records whose loss is accepted. An answer can only begin after such a gap, so one that has records ends here.
+    /// Skips records whose loss is accepted. A response's records are consecutive, so if it has some already, it ends here instead.
     pub fn skip_to(&mut self, end: Offset) {
         assert!(self.next < end, "a gap from {} to {end} is empty", self.next);
         if self.records.is_empty() {

@@ -25,7 +25,7 @@ use crate::replication::CatalogHandle;
 
 const VERSION: u8 = 1;
 
-/// Within so many periods, a running cluster has renewed its claim, even if it had to elect a leader.
+/// A running cluster renews its claim within this many periods, even if it has to elect a leader first.
 const PERIODS_TO_WAIT: u32 = 3;
 
 /// The pause between two renewals. `interval` is the pause between two trims.

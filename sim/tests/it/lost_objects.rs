@@ -46,7 +46,7 @@ fn the_loss_of_the_last_records_is_told() {
     lose_and_regain(|objects| objects - 1);
 }
 
-/// `choose` picks one of so many objects.
+/// `choose` gets the number of objects, and returns the index of the one to lose.
 fn lose_and_regain(choose: fn(usize) -> usize) {
     play(
         |_| {},

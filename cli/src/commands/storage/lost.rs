@@ -70,7 +70,8 @@ pub async fn check_bucket(client: &Client, is_deep: bool, format: Format) -> Res
         return Err(Failure::failed("tiered storage is off: there is no bucket to check"));
     }
     let check = waiting("reading the objects".to_owned(), braid_backup::check_bucket(client, is_deep)).await?;
-    let (objects, bytes) = (counted(check.objects, "object"), bytes_text(check.bytes));
+    let objects = counted(check.objects, "object");
+    let bytes = bytes_text(check.bytes);
     let mut lines = vec![format!(
         "{objects} ({bytes}) with {}",
         if is_deep { "all checksums intact" } else { "an intact index; --deep reads all bytes" }

@@ -159,7 +159,8 @@ async fn lost_objects_are_repaired_or_given_up() {
     let url = format!("file://{}", bucket.path().display());
     let settings = format!("{SETTINGS}\nobject_store = {url:?}");
     let mut old = start(&settings).await;
-    let (backup, config) = (file(&old, "backup"), file(&old, "node-1.toml"));
+    let backup = file(&old, "backup");
+    let config = file(&old, "node-1.toml");
     put_and_evict(&old, &["first"]).await;
     put_and_evict(&old, &["in the backup"]).await;
     json(&old, &format!("backup create {backup}"), 0);

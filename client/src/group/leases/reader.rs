@@ -95,7 +95,8 @@ impl ShardReader {
         let had_ended = self.state == State::Ended;
         let lost = self.cursor.skip(fetched.gap.take());
         let accepted = self.cursor.accept(std::mem::take(&mut fetched.records));
-        let (mut records, mut missed) = (accepted.records, lost + accepted.missed);
+        let mut records = accepted.records;
+        let mut missed = lost + accepted.missed;
         self.advance(&fetched);
         let Fetched { behind_latest, end_of_shard, children, .. } = fetched;
         if end_of_shard {

@@ -62,7 +62,8 @@ fn failing_clients(history: &History) -> Vec<(Range<Time>, String)> {
             has_failed(&earlier.outcome) == has_failed(&later.outcome) && later.invoked <= earlier.completed + PAUSE_MAX
         });
         for streak in streaks.filter(|streak| has_failed(&streak[0].outcome)) {
-            let (first, last) = (streak[0].completed, streak[streak.len() - 1].invoked);
+            let first = streak[0].completed;
+            let last = streak[streak.len() - 1].invoked;
             let trouble = format!("writes to {stream} that have failed at node {node} since {first:.1?}");
             troubles.push((first + FAILING_MAX..last, trouble));
         }

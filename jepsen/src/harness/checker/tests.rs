@@ -335,7 +335,8 @@ fn leadership_must_leave_a_faulty_node_and_stay_away() {
 }
 
 fn with_look(mut history: History, second: u64, problems: &[&str]) -> History {
-    let (invoked, problems) = (Duration::from_secs(second), problems.iter().map(ToString::to_string).collect());
+    let invoked = Duration::from_secs(second);
+    let problems = problems.iter().map(ToString::to_string).collect();
     history.looks.push(Look { invoked, completed: invoked + Duration::from_millis(100), problems });
     history
 }

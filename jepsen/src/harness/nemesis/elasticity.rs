@@ -104,7 +104,8 @@ pub(super) async fn lose_node(turn: &mut Turn<'_>) -> Result<Effect> {
 }
 
 pub(super) async fn lose_node_and_follow_advice(turn: &mut Turn<'_>) -> Result<Effect> {
-    let (testbed, guest) = (turn.testbed, Guest::join(turn).await?);
+    let testbed = turn.testbed;
+    let guest = Guest::join(turn).await?;
     let repaired = async {
         guest.take_over().await?;
         ensure!(guest.node.kill().await, "the new node had ended by itself");

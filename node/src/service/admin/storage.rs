@@ -39,7 +39,10 @@ impl Admin {
 
     /// A fenced cluster that is idle has no job that fails.
     async fn claim_error(&self, catalog: &CatalogHandle) -> Option<ObjectError> {
-        let tiering = self.tiering.configured().ok().filter(|_| catalog.state(Catalog::is_tiered))?;
+        if !catalog.state(Catalog::is_tiered) {
+            return None;
+        }
+        let tiering = self.tiering.configured().ok()?;
         time::timeout(REPORT, tiering.check_claim(catalog)).await.ok()?.err()
     }
 

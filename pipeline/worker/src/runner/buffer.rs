@@ -33,7 +33,7 @@ pub struct Buffer<'a> {
     next_tick: Instant,
     next_read: Instant,
     edge: Edge,
-    /// The records that were missed after the last one that was read.
+    /// The number of records missed since the last record was read.
     missed: u64,
     /// The offset of the first record that was read or missed.
     first_offset: Option<u64>,

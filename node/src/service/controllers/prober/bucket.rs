@@ -91,7 +91,10 @@ impl Prober {
         drop(history);
 
         // Below that level, the cluster does not use the object store.
-        let cause = error.filter(|_| catalog.state(|c| c.level() >= Level::TIERS))?;
+        if catalog.state(Catalog::level) < Level::TIERS {
+            return None;
+        }
+        let cause = error?;
         Some(Symptom { grace, streams: evicted_streams(groups), ..Symptom::new(Check::ObjectStore, cause) })
     }
 

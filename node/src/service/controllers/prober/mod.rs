@@ -119,7 +119,10 @@ impl Prober {
     }
 
     fn claim_symptom(&self, catalog: &CatalogHandle) -> Option<Symptom> {
-        let error = self.tiering.claim_error().filter(|_| catalog.is_leader())?;
+        if !catalog.is_leader() {
+            return None;
+        }
+        let error = self.tiering.claim_error()?;
         let cause = format!("the claim to the objects is not renewed: {error}");
         Some(Symptom { grace: TIERING_WAITS, ..Symptom::new(Check::Tiering, cause) })
     }
