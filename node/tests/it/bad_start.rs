@@ -137,7 +137,8 @@ async fn nodes_that_must_not_start() {
     let foreign = NodeConfig { cluster: first.cluster.clone(), ..seventh.clone() };
     let why = refusal(foreign, bind().await).await;
     let (theirs, mine) = (cluster_of(&first), cluster_of(&seventh));
-    assert!(why.contains(&format!("belongs to cluster {mine}")) && why.ends_with(&theirs), "{why}");
+    assert!(why.contains(&format!("belongs to cluster {mine}")), "{why}");
+    assert!(why.contains(&format!("the configuration names belong to {theirs}")), "{why}");
 
     // The directory's own node can still use it.
     let node = Node::start(seventh).await.unwrap();
