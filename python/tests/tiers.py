@@ -19,6 +19,11 @@ class TieredCluster(Cluster):
     def storage(self, stream):
         return json.loads(self.run("stream", "describe", stream.name, "-o", "json"))["storage"]
 
+    def findings(self):
+        """The doctor's, without the notes."""
+        doctor = subprocess.run(self.command("doctor", "-o", "json"), stdout=subprocess.PIPE, check=False)
+        return [finding for finding in json.loads(doctor.stdout)["findings"] if finding["urgency"] != "note"]
+
     def evict(self, stream):
         """Returns when the stream's records are only in the bucket. Later ones stay on the disks."""
         stream.update(local_retention=timedelta())

@@ -34,6 +34,8 @@ pub struct Page {
     examined: u64,
     /// The arrival of the last of them.
     reached_ms: Option<u64>,
+    /// Whether the search has met records whose loss is accepted.
+    has_gap: bool,
     shards: Coverage,
 }
 
@@ -44,6 +46,7 @@ struct Lane<'a> {
     mark: Option<Mark>,
     ahead: VecDeque<Examined>,
     has_more: bool,
+    has_gap: bool,
 }
 
 /// A match or the last record of a fetch, with the mismatches before it.
@@ -76,6 +79,7 @@ pub async fn search(source: &Source, from: Position, cursor: Cursor) -> Result<P
         has_more: lanes.iter().any(|lane| lane.has_more || !lane.ahead.is_empty()),
         examined,
         reached_ms,
+        has_gap: lanes.iter().any(|lane| lane.has_gap),
         shards: source.coverage,
     })
 }
@@ -91,7 +95,7 @@ fn take_oldest(lanes: &mut [Lane<'_>]) -> Option<Examined> {
 
 impl<'a> Lane<'a> {
     fn new(shard: &'a Shard, mark: Option<Mark>) -> Lane<'a> {
-        Lane { shard, mark, ahead: VecDeque::new(), has_more: true }
+        Lane { shard, mark, ahead: VecDeque::new(), has_more: true, has_gap: false }
     }
 
     fn is_dry(&self) -> bool {
@@ -104,8 +108,11 @@ impl<'a> Lane<'a> {
         let fetched =
             source.fetch(self.shard, self.mark.map_or(source.start(self.shard, from), Mark::resume), bytes).await?;
         self.has_more = fetched.has_more;
+        self.has_gap |= fetched.gap.is_some();
         let Some(last) = fetched.records.last() else {
-            if self.has_more {
+            if fetched.gap.is_some() {
+                self.mark = fetched.continuation.map(Mark::from).or(self.mark);
+            } else if self.has_more {
                 return Err(ApiError::new(Cause::Unavailable, format!("{} is too busy to be read", self.shard.id)));
             }
             return Ok(());

@@ -296,7 +296,11 @@ examined: number,
 /**
  * The arrival of the last of them.
  */
-reached_ms: number | null, shards: Coverage, };
+reached_ms: number | null,
+/**
+ * Whether the search has met records whose loss is accepted.
+ */
+has_gap: boolean, shards: Coverage, };
 
 export type Session = { key_id: string | null, command_flags: Array<string>, };
 

@@ -1,7 +1,7 @@
 // Streams and shards: what the page shows, and that each action does what its preview and command say.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -154,4 +154,23 @@ test("a stream shows its local and tiered bytes", async () => {
   const settings = page.getByRole("region", { name: "Settings" });
   await shows(settings, /^4\.9\d*\sKiB \(\d+\sB compressed\)$/);
   await shows(settings, /^0\sB$/);
+});
+
+test("a search says that it has passed over an accepted loss", async () => {
+  const { cluster, page } = env;
+  const objects = () => readdirSync(bucket, { recursive: true }).filter((name) => /\/\d{12}$/.test(name));
+  const before = objects();
+  await cluster.braid("stream", "create", "holed", "--local-retention", "0s");
+  await cluster.put("holed", [["key", "lost"]]);
+  await eventually("an eviction", async () => {
+    const { storage } = await cluster.json("stream", "describe", "holed");
+    return storage.complete && storage.local_bytes === 0;
+  });
+  for (const name of objects().filter((name) => !before.includes(name))) rmSync(join(bucket, name));
+  await cluster.braid("storage", "accept-loss", "holed", "--yes");
+  await cluster.put("holed", [["key", "kept"]]);
+  await page.goto("/stream/records?stream=holed&from=oldest");
+  const list = page.getByRole("region", { name: "Records, oldest first" });
+  await shows(list, /an operator has accepted their loss/);
+  await shows(list, /kept/);
 });

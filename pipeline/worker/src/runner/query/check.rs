@@ -110,7 +110,7 @@ fn inputs(trial: &Trial) -> Vec<Input> {
             number.shard_index += base;
             let sub_sequence =
                 inputs.last().filter(|last| last.number == number).map_or(0, |last| last.sub_sequence + 1);
-            inputs.push(Input { number, sub_sequence, arrival_ms, key, data: data.into() });
+            inputs.push(Input { number, sub_sequence, arrival_ms, key, data: data.into(), lost_before: 0 });
         }
     }
     inputs

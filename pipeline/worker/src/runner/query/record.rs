@@ -23,6 +23,8 @@ pub struct Input {
     pub arrival_ms: u64,
     pub key: String,
     pub data: Bytes,
+    /// The number of records right before it whose loss is accepted.
+    pub lost_before: u64,
 }
 
 /// Why a record goes to the error stream.
@@ -40,6 +42,7 @@ impl From<Record> for Input {
             arrival_ms: unix_ms(record.arrival),
             key: record.partition_key,
             data: record.data,
+            lost_before: 0,
         }
     }
 }
@@ -54,7 +57,8 @@ impl Input {
             .then(|| Refusal { code: NO_DATA, message: "the record is too large for a replay: put it again".into() });
         let Failure { sub_sequence_number: sub_sequence, arrival_timestamp: arrival_ms, partition_key: key, .. } =
             failure;
-        Some((Input { number, sub_sequence, arrival_ms, key, data: data.unwrap_or_default().into() }, refusal))
+        let data = data.unwrap_or_default().into();
+        Some((Input { number, sub_sequence, arrival_ms, key, data, lost_before: 0 }, refusal))
     }
 }
 

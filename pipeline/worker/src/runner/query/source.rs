@@ -56,6 +56,8 @@ struct Reader {
     /// The cluster's time at the last read.
     read_ms: u64,
     next_read: Instant,
+    /// The number of records after the last one that was read whose loss is accepted.
+    lost: u64,
     is_at_tip: bool,
     has_ended: bool,
 }
@@ -126,10 +128,12 @@ impl<'a> Source<'a> {
         mut visit: impl FnMut(Vec<Input>) -> Result<(), Stall>,
     ) -> Result<(), Stall> {
         let Some(shard) = self.listed.get(&last.shard_index) else { return Ok(()) };
+        let mut lost = 0;
         loop {
             let fetched = self.fetch(last.shard_index, shard, from, QUERY_SHARDS_MAX.min(self.listed.len())).await?;
             let Fetched { continuation, has_more, throttle, .. } = fetched;
-            visit(inputs(last.shard_index, fetched.records).take_while(|input| input.number <= last).collect())?;
+            let read = inputs(last.shard_index, fetched, &mut lost);
+            visit(read.take_while(|input| input.number <= last).collect())?;
             if !has_more || continuation >= Some(in_stream(last)) {
                 return Ok(());
             }
@@ -159,7 +163,10 @@ impl<'a> Source<'a> {
             // Until its children are listed, it holds the frontier back for them.
             let children = self.children(index);
             if !children.is_empty() || !self.listed.contains_key(&index) {
-                self.readers.remove(&index);
+                let reader = self.readers.remove(&index).expect("it has ended");
+                if !self.feed(index).is_replay {
+                    state.count_expired(reader.lost);
+                }
                 state.finish(index, &children);
             }
         }
@@ -264,6 +271,7 @@ impl Reader {
             frontier_ms: 0,
             read_ms: 0,
             next_read: Instant::now(),
+            lost: 0,
             is_at_tip: false,
             has_ended: false,
         }
@@ -276,10 +284,13 @@ impl Reader {
     /// `None`: the stream has forgotten the shard.
     fn push(&mut self, index: u32, fetched: Option<Fetched>, started: Instant, end_ms: u64) {
         self.has_ended = fetched.as_ref().is_none_or(|fetched| fetched.end_of_shard);
-        let Fetched { records, has_more, throttle, time, .. } = fetched.unwrap_or_default();
+        let fetched = fetched.unwrap_or_default();
+        let Fetched { ref records, has_more, throttle, time, .. } = fetched;
         self.read_ms = time.map_or(self.read_ms, unix_ms);
         if let Some(last) = records.last() {
             (self.from, self.frontier_ms) = (Position::AfterSequence(last.sequence_number), unix_ms(last.arrival));
+        } else if fetched.gap.is_some() {
+            self.from = fetched.continuation.map_or(self.from, Position::AfterSequence);
         }
         self.is_at_tip = !has_more && !self.has_ended;
         if self.is_at_tip {
@@ -288,14 +299,19 @@ impl Reader {
         if records.last().is_some_and(|last| unix_ms(last.arrival) >= end_ms) {
             (self.frontier_ms, self.has_ended) = (last_frontier_ms(end_ms), false);
         }
-        self.buffer.extend(inputs(index, records).take_while(|input| input.arrival_ms < end_ms));
+        self.buffer.extend(inputs(index, fetched, &mut self.lost).take_while(|input| input.arrival_ms < end_ms));
         self.next_read = (Instant::now() + throttle).max(if has_more { started } else { started + POLL_INTERVAL });
     }
 }
 
-fn inputs(shard_index: u32, records: Vec<Record>) -> impl Iterator<Item = Input> {
-    let inputs = records.into_iter().flat_map(Record::unpack).map(Input::from);
-    inputs.map(move |input| Input { number: SequenceNumber { shard_index, ..input.number }, ..input })
+/// `lost` adds up the gaps of successive fetches, until a record follows them and takes their sum.
+fn inputs(shard_index: u32, fetched: Fetched, lost: &mut u64) -> impl Iterator<Item = Input> {
+    *lost += fetched.gap.map_or(0, |gap| gap.end.0 - gap.start.0);
+    let inputs = fetched.records.into_iter().flat_map(Record::unpack).map(Input::from);
+    inputs.map(move |input| {
+        let number = SequenceNumber { shard_index, ..input.number };
+        Input { number, lost_before: std::mem::take(lost), ..input }
+    })
 }
 
 pub fn too_many_shards(shards: usize, limit: usize) -> Stall {

@@ -149,7 +149,7 @@ impl State {
         }
     }
 
-    /// Retention has removed records that open windows may have had.
+    /// Counts missing records that no step will notice: those that open windows may have had, or a shard's last ones.
     pub fn count_expired(&mut self, records: u64) {
         self.counts.expired += records;
     }
@@ -164,7 +164,10 @@ impl State {
                 failures.extend(self.replay(&input, &mut batch));
                 continue;
             }
-            self.counts.expired += last.map_or(0, |last| input.number.offset.0.saturating_sub(last.offset.0 + 1));
+            self.counts.expired += match last {
+                Some(last) => input.number.offset.0.saturating_sub(last.offset.0 + 1),
+                None => input.lost_before,
+            };
             for part in self.parts(input) {
                 let verdict = self.admit(&part, &mut batch, false);
                 failures.extend(count(&mut self.counts, part, verdict));

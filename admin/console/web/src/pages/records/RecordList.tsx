@@ -16,7 +16,10 @@ import { SEARCH_ROWS_MAX, TAIL_ROWS_MAX, useSearch, useTail, type Selection, typ
 const isFiltered = ({ filter }: Selection) => Object.values(filter).some(Boolean);
 
 export function Search({ selection, from }: { selection: Selection; from: Start }) {
-  const { rows, shards, problem, found, examined, reachedMs, hasMore, isBusy, more } = useSearch(selection, from);
+  const { rows, shards, problem, found, examined, reachedMs, hasGap, hasMore, isBusy, more } = useSearch(
+    selection,
+    from,
+  );
   const progress = [
     isFiltered(selection) ? `${number(found)} of ${counted(examined, "record")} match` : counted(found, "record"),
     hasMore ? reachedMs !== null && `up to ${dateTime(reachedMs)}` : "up to the newest",
@@ -28,6 +31,7 @@ export function Search({ selection, from }: { selection: Selection; from: Start 
       aside={shards && <span class="muted">{progress.filter(Boolean).join(", ")}</span>}
     >
       <Coverage shards={shards} />
+      {hasGap && <Notice tone="warn">Some records are missing here: an operator has accepted their loss.</Notice>}
       {rows.length > 0 && <Rows rows={rows} />}
       {rows.length === 0 && !hasMore && (
         <Empty title="No records found">Start earlier{isFiltered(selection) && ", or change the filter"}.</Empty>

@@ -30,9 +30,16 @@ const TAIL_EVERY_MS = 1_000;
 
 /** Oldest first. The arguments must not change: give the component a key. */
 export function useSearch(selection: Selection, from: Start) {
-  const initial = { rows: [], found: 0, examined: 0, reachedMs: null, hasMore: true, isBusy: true };
+  const initial = { rows: [], found: 0, examined: 0, reachedMs: null, hasGap: false, hasMore: true, isBusy: true };
   const [state, setState] = useState<
-    Reading & { found: number; examined: number; reachedMs: number | null; hasMore: boolean; isBusy: boolean }
+    Reading & {
+      found: number;
+      examined: number;
+      reachedMs: number | null;
+      hasGap: boolean;
+      hasMore: boolean;
+      isBusy: boolean;
+    }
   >(initial);
   const [round, setRound] = useState(0);
   const request = useRef({ ...selection, from, cursor: [] as string[] });
@@ -51,6 +58,7 @@ export function useSearch(selection: Selection, from: Start) {
           found: last.found + page.records.length,
           examined: last.examined + page.examined,
           reachedMs: page.reached_ms ?? last.reachedMs,
+          hasGap: last.hasGap || page.has_gap,
           hasMore: page.has_more,
         }));
         if (!page.has_more) return;

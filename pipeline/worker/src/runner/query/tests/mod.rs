@@ -60,5 +60,5 @@ fn input(shard: u32, offset: u64, arrival_ms: i64, key: &str, data: &str) -> Inp
     let arrival_ms = arrival_ms as u64;
     let number =
         SequenceNumber { created_s: 1, shard_index: shard, offset: Offset(offset), arrival_s: arrival_ms / 1_000 };
-    Input { number, sub_sequence: 0, arrival_ms, key: key.into(), data: data.to_owned().into() }
+    Input { number, sub_sequence: 0, arrival_ms, key: key.into(), data: data.to_owned().into(), lost_before: 0 }
 }
