@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import shutil
 import socket
 import subprocess
 import threading
@@ -41,6 +42,7 @@ class Cluster:
         self.directory, self.program, self.processes = directory, program, {}
         self.ports = [free_port() for _ in range(nodes)]
         self.endpoints = [f"{'https://' if secured else ''}127.0.0.1:{port}" for port in self.ports]
+        self.founders = list(self.ports)
         self.credentials = {}
         if secured:
             members = [f"--node=z{node}=127.0.0.1:{port}" for node, port in enumerate(self.ports)]
@@ -82,6 +84,23 @@ class Cluster:
         process.kill()
         process.wait()
 
+    def add_node(self):
+        """Starts a node in another zone, which joins the cluster."""
+        self.ports.append(free_port())
+        self.endpoints.append(f"127.0.0.1:{self.ports[-1]}")
+        self.start_all()
+
+    def restore(self, backup):
+        """Replaces the only node with one from the backup, at the same address."""
+        self.kill(0)
+        shutil.rmtree(self.directory / "node-0")
+        (self.directory / "node-0").mkdir()
+        # This command's own --cluster takes an id.
+        flags = [flag for flag in self._settings(0) if not flag.startswith("--cluster=")]
+        environment = {**os.environ, "BRAID_CLUSTER": self._members()}
+        subprocess.run([self.program, "restore", backup, *flags], env=environment, check=True)
+        self.start_all()
+
     def _is_ready(self, node):
         assert self.processes[node].poll() is None, (self.directory / f"node-{node}.log").read_text()
         with braid.Client(self.endpoints[node], timeout=2, **self.credentials) as client:
@@ -90,20 +109,23 @@ class Cluster:
             except (braid.UnavailableError, braid.OutcomeUnknownError):
                 return False
 
+    def _members(self):
+        return ";".join(
+            f"id={n + 1},zone=z{n},client=127.0.0.1:{port},peer=127.0.0.1:{port + 1}"
+            for n, port in enumerate(self.founders)
+        )
+
     def _settings(self, node):
         if self.credentials:
             return [f"--config={self.directory}/files/node-{node + 1}/node.toml"]
-        members = (
-            f"id={n + 1},zone=z{n},client=127.0.0.1:{port},peer=127.0.0.1:{port + 1}"
-            for n, port in enumerate(self.ports)
-        )
         return [
             f"--node-id={node + 1}",
             f"--zone=z{node}",
             f"--data-dir={self.directory}/node-{node}",
             f"--client-listen=127.0.0.1:{self.ports[node]}",
             f"--peer-listen=127.0.0.1:{self.ports[node] + 1}",
-            f"--cluster={';'.join(members)}",
+            f"--cluster={self._members()}",
+            *(["--new-zone=on"] if node >= len(self.founders) else []),
         ]
 
 

@@ -5,7 +5,7 @@ import sys
 
 import braid
 import pytest
-from cluster import BOUND_S, wait_for
+from cluster import BOUND_S, Cluster, wait_for
 from counting import assert_once_and_in_order, open_shards, records, reshard, stored
 
 IMPORTER = """
@@ -35,6 +35,22 @@ def test_a_killed_and_restarted_import_stores_each_record_once(cluster, new_stre
     total = max(before) + 100
     assert stream.import_records(records(range(total)), producer="import") == (total - len(before), len(before))
     assert_once_and_in_order(stored(stream), range(total))
+
+
+def test_an_import_that_outlasts_a_restore_says_so(tmp_path):
+    with Cluster(tmp_path, 1) as cluster, cluster.client() as client:
+        stream = client.stream("restored")
+        stream.create()
+
+        def interrupted():
+            subprocess.run(cluster.command("backup", "create", tmp_path / "backup"), check=True, timeout=BOUND_S)
+            yield from records(range(10))
+            wait_for("the first records are stored", lambda: len(stored(stream)) == 10)
+            cluster.restore(tmp_path / "backup")
+            yield from records(range(10, 20))
+
+        with pytest.raises(braid.DataLossError, match="a restore loses"):
+            stream.import_records(interrupted(), producer="import")
 
 
 @pytest.mark.parametrize("other", [[0, 1, 9, 3, 4], [0, 1], [], [1, 0, 2, 3]], ids=str)

@@ -52,6 +52,9 @@ impl Producer {
     /// `input_number` tells successive inputs of one producer apart: 0 for a single file, the date for a nightly export. A higher
     /// number starts a new input and abandons the previous one, complete or not. Open a new producer for each import.
     ///
+    /// A restore during the import loses records that a rerun may take for stored. To notice it, compare
+    /// [`Client::cluster_id`](crate::Client::cluster_id) before the import and after the producer's close.
+    ///
     /// ```no_run
     /// # use braid_client::{Client, ProducerOptions, PutRecord};
     /// # async fn run(client: Client, lines: Vec<String>) -> Result<(), Box<dyn std::error::Error>> {

@@ -161,10 +161,13 @@ class Stream(_Wrapper[AsyncStream]):
         # The caller's thread reads the input, which may block, or belong to that thread as a database cursor does.
         with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
             resumed = Import(writer._inner._session, input_number)
+            cluster = _portal.run(self._inner._cluster_id())
             for partition_key, data in records:
                 for entry in resumed.push(Entry(partition_key, data, writer._inner.max_record_bytes)):
                     writer._enqueue(entry)
-            return resumed.finish()
+            summary = resumed.finish()
+        _portal.run(self._inner._check_not_restored(cluster))
+        return summary
 
     producer = _opening(AsyncStream.producer, Producer)
     reader = _opening(AsyncStream.reader, Reader)

@@ -54,7 +54,7 @@ class OutcomeUnknownError(BraidError):
 
 
 class DataLossError(BraidError):
-    """Retention removed records before they were read."""
+    """Records are gone before they were read: retention removed them, or they were lost with an object or a restore."""
 
 
 class DeliveryError(BraidError):

@@ -35,7 +35,7 @@ class Batch:
     """Consecutive records of one shard. Iterating over it yields them.
 
     Attributes:
-        missed: The number of records before these that retention removed unread.
+        missed: The number of unread records before these that retention removed, or that were in a lost object.
         behind_latest: How far the consumer is behind the shard's newest record.
     """
 

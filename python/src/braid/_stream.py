@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Union
 from google.protobuf.message import Message
 
 from braid._descriptions import GroupDescription, Limits, Shard, StreamDescription
-from braid._errors import AlreadyExistsError, BraidError, NotFoundError, OutcomeUnknownError, UnavailableError
+from braid._errors import (
+    AccessDeniedError,
+    AlreadyExistsError,
+    BraidError,
+    DataLossError,
+    NotFoundError,
+    OutcomeUnknownError,
+    UnavailableError,
+)
 from braid._group import AsyncGroupConsumer
 from braid._handle import opens
 from braid._import import Import, ImportSummary
@@ -104,13 +112,17 @@ class AsyncStream:
         Raises:
             BraidError: With the reason "NUMBER_PASSED" if the input differs from the stored one. Nothing is stored.
             DeliveryError: Some records failed. Run the import again.
+            DataLossError: The cluster was restored from a backup meanwhile. Import under another producer's name.
         """
         async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
             resumed = Import(writer._session, input_number)
+            cluster = await self._cluster_id()
             async for partition_key, data in _iterate(records):
                 for entry in resumed.push(Entry(partition_key, data, writer.max_record_bytes)):
                     await writer._enqueue(entry)
-            return resumed.finish()
+            summary = resumed.finish()
+        await self._check_not_restored(cluster)
+        return summary
 
     @opens
     async def reader(
@@ -176,7 +188,7 @@ class AsyncStream:
 
         Raises:
             BraidError: With the reason "LIMIT_EXCEEDED" if the table would be larger than `max_bytes`.
-            DataLossError: Retention overtook the read.
+            DataLossError: Retention overtook the read, or some of the records were in a lost object.
         """
         from braid._arrow import read_table
 
@@ -331,6 +343,23 @@ class AsyncStream:
         """Deletes a consumer group and its committed offsets. It needs `force` while members are alive."""
         request = v1.ChangeConsumerGroupRequest(stream_name=self.name, group_name=name, delete=True, force=force)
         await self._transport.call(request, v1.ChangeConsumerGroupResponse, Effect.ONCE)
+
+    async def _cluster_id(self) -> str:
+        """Empty if the node is too old to tell it, or the key may not ask."""
+        request = v1.DescribeStreamRequest(stream_name=self.name)
+        try:
+            return (await self._transport.call(request, v1.DescribeStreamResponse)).cluster_id
+        except AccessDeniedError:
+            return ""
+
+    async def _check_not_restored(self, cluster: str) -> None:
+        """An import that has outlasted a restore has a hole, which the next run takes for stored."""
+        now = cluster and await self._cluster_id()
+        if now and now != cluster:
+            raise DataLossError(
+                f"cluster {now} replaced cluster {cluster} during this import: a restore loses the records that were "
+                "put after its backup, and another run with this producer's name may skip them"
+            )
 
     async def _describe(self) -> v1.StreamDescription:
         request = v1.DescribeStreamRequest(stream_name=self.name)
