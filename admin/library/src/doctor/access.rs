@@ -50,10 +50,15 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
 async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Finding>, Error>>) -> Vec<Finding> {
     match timeout(FETCH_TIMEOUT, findings).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(error)) if is_out_of_reach(&error) => Vec::new(),
-        Ok(Err(error)) => vec![unexamined::finding(subject, &error.to_string())],
+        Ok(Err(error)) if is_out_of_reach(&error) && !is_denied(&error) => Vec::new(),
+        Ok(Err(error)) => vec![unexamined::from_error(subject, &error)],
         Err(_) => vec![unexamined::finding(subject, "the request timed out")],
     }
+}
+
+/// Whether this key may not ask for it.
+pub(super) fn is_denied(error: &Error) -> bool {
+    matches!(error, Error::Cluster(error) if error.reason() == Some(Reason::PermissionDenied))
 }
 
 /// Whether it is forbidden, absent, or unknown to an older node.

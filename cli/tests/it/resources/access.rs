@@ -134,6 +134,10 @@ fn the_doctor_works_with_a_key_that_may_not_list_resources(shell: &Shell) {
         .run("braid access user set operator --allow 'braid:*Status'; braid access key create operator > operator.key");
     shell.until(
         "braid doctor --key-file operator.key",
-        &["Some deliveries, triggers and queries could not be examined"],
+        &[
+            "Some deliveries, triggers and queries could not be examined",
+            "Devices could not be examined",
+            "Users' destinations could not be examined",
+        ],
     );
 }
