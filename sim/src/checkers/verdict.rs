@@ -9,18 +9,17 @@ use std::sync::Arc;
 use braid_stream::GroupId;
 
 use super::{Violation, ms};
-use crate::history::{History, Ns, Outcome, Reason, Via};
+use crate::history::{At, History, Ns, Outcome, Reason, Via};
 
 pub const NAME: &str = "verdict";
-pub const PROMISE: &str =
-    "the cluster is not called healthy while a copy is missing or puts have failed for 30 s, and is after recovery";
+pub const PROMISE: &str = "the cluster is not called healthy while a copy is missing or puts or reads have failed for 30 s, and is after recovery";
 
 const SECOND: Ns = 1_000_000_000;
 
 /// Clients may fail for this long before the verdict must show it.
 const FAILING_MAX: Ns = 30 * SECOND;
 
-/// After a longer pause between two puts, nobody knows whether the cluster has served meanwhile.
+/// After a longer pause between two calls, nobody knows whether the cluster has served meanwhile.
 const PAUSE_MAX: Ns = 5 * SECOND;
 
 /// One verdict.
@@ -33,10 +32,18 @@ pub struct Look {
     pub short_groups: BTreeSet<GroupId>,
 }
 
-/// When a node refused all puts to a stream through the cluster's fault.
-struct Outage {
+/// The calls of one kind that a node gets for a stream.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Calls {
     node: Arc<str>,
+    /// "puts to" or "reads of".
+    kind: &'static str,
     stream: Arc<str>,
+}
+
+/// When all of them were refused through the cluster's fault.
+struct Outage {
+    calls: Calls,
     during: Range<Ns>,
 }
 
@@ -62,32 +69,50 @@ fn too_good(look: &Look, outages: &[Outage]) -> Option<Violation> {
         format!("Raft group {group} lacked a copy")
     } else {
         let covers = |outage: &&Outage| outage.during.start + FAILING_MAX <= start && end <= outage.during.end;
-        let Outage { node, stream, during } = outages.iter().find(covers)?;
-        format!("{node} had refused all puts to {stream} for {}", ms(start - during.start))
+        let Outage { calls: Calls { node, kind, stream }, during } = outages.iter().find(covers)?;
+        format!("{node} had refused all {kind} {stream} for {}", ms(start - during.start))
     };
     Some(Violation::new(NAME, format!("the cluster was called healthy at {}, although {truth}", ms(start))))
 }
 
-/// A put without a response neither begins nor ends an outage: the client's own link may be at fault.
+/// A call without a response neither begins nor ends an outage: the client's own link may be at fault.
 fn outages(history: &History) -> Vec<Outage> {
-    let is_clusters_fault = |outcome: &Outcome| {
-        use Reason::{Damaged, DiskFull, Internal, NoLeader};
-        matches!(outcome, Outcome::Refused { reason: NoLeader | DiskFull | Damaged | Internal })
+    let mut responses: BTreeMap<Calls, Vec<(Ns, bool)>> = BTreeMap::new();
+    let mut note = |via: &Via, kind, stream: &Arc<str>, at: At, has_failed| {
+        if let Via::Node(node) = via {
+            let calls = Calls { node: node.clone(), kind, stream: stream.clone() };
+            responses.entry(calls).or_default().push((at.ns, has_failed));
+        }
     };
-    let mut responses: BTreeMap<_, Vec<(Ns, bool)>> = BTreeMap::new();
     for put in &history.puts {
-        let (Via::Node(node), Some(returned)) = (&put.via, put.returned) else { continue };
-        if put.outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Unknown { .. })) {
-            let has_failed = put.outcomes.iter().all(is_clusters_fault);
-            responses.entry((node, &put.call.stream)).or_default().push((returned.ns, has_failed));
+        let is_answered = put.outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Unknown { .. }));
+        if let Some(returned) = put.returned.filter(|_| is_answered) {
+            let is_failure =
+                |outcome: &Outcome| matches!(outcome, Outcome::Refused { reason } if is_clusters_fault(*reason));
+            note(&put.via, "puts to", &put.call.stream, returned, put.outcomes.iter().all(is_failure));
+        }
+    }
+    for read in &history.reads {
+        for page in &read.pages {
+            note(&page.via, "reads of", &read.stream, page.returned, false);
+        }
+        // A chain's calls may go to several nodes, and the history has only the first one's for a failure.
+        if let Some((at, Some(failed))) = &read.ended
+            && failed.refused
+            && read.pages.is_empty()
+        {
+            note(&read.via, "reads of", &read.stream, *at, is_clusters_fault(failed.reason));
         }
     }
     let mut outages = Vec::new();
-    for ((node, stream), responses) in responses {
-        let outage = |during| Outage { node: node.clone(), stream: stream.clone(), during };
-        outages.extend(streaks(responses).into_iter().map(outage));
+    for (calls, responses) in responses {
+        outages.extend(streaks(responses).into_iter().map(|during| Outage { calls: calls.clone(), during }));
     }
     outages
+}
+
+fn is_clusters_fault(reason: Reason) -> bool {
+    matches!(reason, Reason::NoLeader | Reason::DiskFull | Reason::Damaged | Reason::Internal)
 }
 
 /// The runs of failures without a success or a long pause. `responses` has each one's time, and whether it is a failure.
@@ -122,7 +147,8 @@ mod tests {
     fn only_thirty_seconds_of_nothing_but_failures_need_a_finding() {
         let is_too_good = |second: Ns, every: usize, success: Option<Ns>| {
             let responses = (10..60).step_by(every).map(|at| (at * SECOND, Some(at) != success)).collect();
-            let outage = |during| Outage { node: "node".into(), stream: "s".into(), during };
+            let calls = Calls { node: "node".into(), kind: "puts to", stream: "s".into() };
+            let outage = |during| Outage { calls: calls.clone(), during };
             too_good(&look(second, &[], &[]), &Vec::from_iter(streaks(responses).into_iter().map(outage))).is_some()
         };
         assert!(is_too_good(40, 1, None));

@@ -47,16 +47,20 @@ fn missing_copies(history: &History) -> Vec<(Range<Time>, String)> {
     troubles.collect()
 }
 
-/// The times at which the verdict must show that a node serves no write to a stream.
+/// The times at which the verdict must show that a node serves no write, or no read, of a stream.
 fn failing_clients(history: &History) -> Vec<(Range<Time>, String)> {
-    let mut writes = BTreeMap::<_, Vec<_>>::new();
+    let mut by_kind = BTreeMap::<_, Vec<_>>::new();
     for op in &history.ops {
-        if let (Some(node), Action::Append { stream, .. }) = (op.node, &op.action) {
-            writes.entry((node, *stream)).or_default().push(op);
-        }
+        let Some(node) = op.node else { continue };
+        let (calls, stream) = match &op.action {
+            Action::Append { stream, .. } => ("writes to", *stream),
+            Action::Read { shard, .. } => ("reads of", shard.stream),
+            _ => continue,
+        };
+        by_kind.entry((node, calls, stream)).or_default().push(op);
     }
     let mut troubles = Vec::new();
-    for ((node, stream), ops) in writes {
+    for ((node, calls, stream), ops) in by_kind {
         let has_failed = |outcome: &Outcome| *outcome != Outcome::Ok;
         let streaks = ops.chunk_by(|earlier, later| {
             has_failed(&earlier.outcome) == has_failed(&later.outcome) && later.invoked <= earlier.completed + PAUSE_MAX
@@ -64,7 +68,7 @@ fn failing_clients(history: &History) -> Vec<(Range<Time>, String)> {
         for streak in streaks.filter(|streak| has_failed(&streak[0].outcome)) {
             let first = streak[0].completed;
             let last = streak[streak.len() - 1].invoked;
-            let trouble = format!("writes to {stream} that have failed at node {node} since {first:.1?}");
+            let trouble = format!("{calls} {stream} that have failed at node {node} since {first:.1?}");
             troubles.push((first + FAILING_MAX..last, trouble));
         }
     }

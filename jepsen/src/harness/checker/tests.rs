@@ -358,6 +358,13 @@ fn a_cluster_that_has_refused_writes_for_thirty_seconds_must_not_be_called_healt
 }
 
 #[test]
+fn a_cluster_that_has_refused_reads_for_thirty_seconds_must_not_be_called_healthy() {
+    let mut refusing = History { faults: Vec::new(), ..partition(|node, _, second| node == 2 || second < 2) };
+    refusing.ops.retain(|op| op.outcome == Outcome::Ok || !matches!(op.action, Action::Append { .. }));
+    assert_anomalies(&with_look(refusing, 35, &[]), &[CalledHealthy]);
+}
+
+#[test]
 fn a_run_that_tested_nothing_or_crashed_is_invalid() {
     let mut harmless = quick_failover();
     harmless.faults[0].effect.count = 0;
