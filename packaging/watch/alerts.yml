@@ -17,6 +17,16 @@ groups:
         for: 1m
         annotations:
           summary: "The check {{ $labels.check }} fails on node {{ $labels.node }}: `braid doctor` names the cause and the streams"
+      - alert: BraidSingleCopy
+        expr: max(braid_single_copy) > 0
+        for: 1h
+        annotations:
+          summary: "The cluster has several nodes, but keeps one copy of each record: run `braid cluster replicate`"
+      - alert: BraidClusterKeyMissing
+        expr: braid_cluster_key_missing > 0
+        for: 1m
+        annotations:
+          summary: "Node {{ $labels.node }} lacks a cluster key: `braid doctor` names the streams and access keys"
       - alert: BraidReplicaDown
         expr: braid_replicas_down > 0
         for: 2m

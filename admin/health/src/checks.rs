@@ -53,6 +53,15 @@ pub fn unchecked_nodes(facts: &Facts) -> Vec<Finding> {
     }]
 }
 
+/// A sentence that names the streams that the check's failures hurt, with a space before it. Empty if there are none.
+pub fn affected_streams(facts: &Facts, check: HealthCheck) -> String {
+    let mut failure = Failure::default();
+    for (id, _, report) in reports(facts) {
+        report.failed_checks.iter().filter(|failed| failed.check == check).for_each(|failed| failure.add(id, failed));
+    }
+    failure.streams_text()
+}
+
 fn is_about_usage(check: HealthCheck) -> bool {
     matches!(check, HealthCheck::Load | HealthCheck::Limits)
 }

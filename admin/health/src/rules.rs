@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use braid_client::{GroupId, NodeId};
+use braid_client::{GroupId, HealthCheck, NodeId};
 use braid_stream::shared_settings;
 
 use super::facts::{Clock, Disk, Facts, Move, Node, Report};
@@ -145,8 +145,9 @@ fn disks(facts: &Facts) -> Vec<Finding> {
                     (Urgency::Soon, summary, impact.to_string())
                 } else {
                     let impact = format!(
-                        "Writes to {} are refused with DISK_FULL: the disks of all their nodes are full. Reads go on.",
-                        groups_text(&refused)
+                        "Writes to {} are refused with DISK_FULL: the disks of all their nodes are full.{} Reads go on.",
+                        groups_text(&refused),
+                        checks::affected_streams(facts, HealthCheck::Disk)
                     );
                     (Urgency::Now, summary, impact)
                 }

@@ -532,14 +532,17 @@ const MACHINES: &[Row] = &[
     ),
     (
         "all disks are full",
-        |facts| (1..=3).for_each(|id| facts.report(id).disk.as_mut().unwrap().free_bytes = 0),
+        |facts| {
+            (1..=3).for_each(|id| facts.report(id).disk.as_mut().unwrap().free_bytes = 0);
+            facts.fail_check(2, HealthCheck::Disk, None, &["orders"], "it is full");
+        },
         &[
             (
                 Now,
                 &[
                     "node 1 is full: 0 B are free",
                     "Writes to Raft groups 1 to 3 are refused with DISK_FULL",
-                    "Reads go on",
+                    "It affects stream orders. Reads go on",
                 ],
             ),
             (Now, &["node 2"]),

@@ -158,6 +158,16 @@ impl NodeMetrics {
         self.registry.gauge(names::LIMIT_USED, &[("limit", limit)]).set(used);
     }
 
+    /// Shows whether the cluster has several nodes, but one copy of each record.
+    pub fn show_single_copy(&self, is_single: bool) {
+        self.registry.gauge(names::SINGLE_COPY, &[]).set(u8::from(is_single));
+    }
+
+    /// Shows whether the node lacks a cluster key that something needs.
+    pub fn show_missing_cluster_key(&self, is_missing: bool) {
+        self.registry.gauge(names::CLUSTER_KEY_MISSING, &[]).set(u8::from(is_missing));
+    }
+
     /// Shows how many ports other machines can use without proving who they are.
     pub fn show_open_ports(&self, count: usize) {
         self.registry.gauge(names::OPEN_PORTS, &[]).set(count as f64);

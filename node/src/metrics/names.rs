@@ -50,6 +50,8 @@ pub const DISK_FREE: &str = "braid_disk_free_bytes";
 pub const DISK_SIZE: &str = "braid_disk_size_bytes";
 pub const REPLICAS_DOWN: &str = "braid_replicas_down";
 pub const CHECK_FAILING: &str = "braid_health_check_failing";
+pub const SINGLE_COPY: &str = "braid_single_copy";
+pub const CLUSTER_KEY_MISSING: &str = "braid_cluster_key_missing";
 pub const LIMIT_USED: &str = "braid_shared_limit_used_ratio";
 pub const MEMORY_HELD: &str = "braid_memory_held_bytes";
 pub const MEMORY_LIMIT: &str = "braid_memory_limit_bytes";
@@ -147,6 +149,8 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
     (DISK_SIZE, Kind::Gauge, Unit::Bytes, "Size of the data directory's file system."),
     (REPLICAS_DOWN, Kind::Gauge, NO_UNIT, "Replicas that should run on this node and do not."),
     (CHECK_FAILING, Kind::Gauge, NO_UNIT, "1 if this health `check` fails on the node, else 0."),
+    (SINGLE_COPY, Kind::Gauge, NO_UNIT, "1 if several nodes keep one copy of each record."),
+    (CLUSTER_KEY_MISSING, Kind::Gauge, NO_UNIT, "1 if the node lacks a cluster key that is in use."),
     (LIMIT_USED, Kind::Gauge, NO_UNIT, "The used part of a `limit`, in the fullest Raft group that the node leads."),
     (MEMORY_HELD, Kind::Gauge, Unit::Bytes, "Bytes held in memory, by part of memory_bytes."),
     (MEMORY_LIMIT, Kind::Gauge, Unit::Bytes, "The most that this part may hold."),

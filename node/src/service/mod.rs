@@ -180,7 +180,7 @@ impl Service {
         let scaler = StreamScaler::new(cluster.clone(), stats.clone());
         let shard_mover = ShardMover::new(cluster.clone(), loads.clone(), throttle, reads.clone(), stats.clone());
         let tiering = Arc::new(TieredStorage::new(cluster.clone(), retention.clone(), space.clone(), bucket));
-        let prober = Prober::new(config, cluster.clone(), checks, readers.clone(), tiering.clone(), space);
+        let prober = Prober::new(config, cluster.clone(), status.clone(), checks, readers.clone(), tiering.clone(), space);
         let admin = Admin::new(config, cluster.clone(), status.clone(), loads.clone(), tiering.clone(), dialer, memory.clone());
 
         Service(Arc::new(Parts {

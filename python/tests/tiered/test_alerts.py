@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shutil
 import subprocess
 from datetime import timedelta
 from pathlib import Path
@@ -9,6 +10,7 @@ from urllib.parse import urlencode
 from urllib.request import urlopen
 
 import pytest
+from braid.v1 import braid_pb2 as v1
 from cluster import free_port, wait_for
 from counting import write
 from tiers import TieredCluster
@@ -50,7 +52,8 @@ def test_a_lost_object_and_an_outage_raise_alerts(tmp_path):
 
         def alerts():
             """Pending or firing."""
-            return {series["metric"]["alertname"] for series in query('ALERTS{alertname=~".*(Object|Uploads).*"}')}
+            found = query('ALERTS{alertname=~".*(Object|Uploads|Check).*"}')
+            return {series["metric"]["alertname"] for series in found}
 
         stream = client.stream("watched")
         stream.create()
@@ -61,7 +64,7 @@ def test_a_lost_object_and_an_outage_raise_alerts(tmp_path):
         next(cluster.bucket.glob("*/*/0*")).unlink()
         with pytest.raises(subprocess.CalledProcessError):
             cluster.run("get", stream.name)
-        wait_for("the loss is reported", lambda: alerts() == {"BraidObjectLost"})
+        wait_for("the loss is reported", lambda: alerts() == {"BraidObjectLost", "BraidCheckFailing"})
 
         cluster.bucket.rename(tmp_path / "away")
         cluster.bucket.touch()
@@ -73,3 +76,37 @@ def test_a_lost_object_and_an_outage_raise_alerts(tmp_path):
         panels = json.loads((WATCH / "dashboard.json").read_text())["panels"]
         targets = [target for panel in panels if "Object store" in panel["title"] for target in panel["targets"]]
         assert {bool(query(target["expr"])) for target in targets} == {True}
+
+
+def test_an_old_backup_a_missing_key_and_a_single_copy_raise_alerts(tmp_path):
+    metrics = f"127.0.0.1:{free_port()}"
+    key = tmp_path / "cluster.key"
+    flags = [f"--metrics-listen={metrics}", f"--cluster-key={key}", "--backup-max-age-hours=1"]
+    cluster = TieredCluster(tmp_path, 1, flags)
+
+    def make_key(name):
+        subprocess.run([cluster.program, "cluster", "init", tmp_path / name, "--node=a=localhost"], check=True)
+        shutil.copy(tmp_path / name / "cluster.key", key)
+
+    make_key("first")
+    with cluster, cluster.client() as client, prometheus(tmp_path, metrics) as query:
+
+        def is_raised(name):
+            return query(f'ALERTS{{alertname="{name}"}}')
+
+        cluster.run("stream", "create", "secret")
+        cluster.run("stream", "update", "secret", "--encrypt=on")
+        wait_for("all is well", lambda: query("braid_cluster_key_missing == 0 and braid_single_copy == 0"))
+
+        cluster_id = client.call(v1.ClusterStatusRequest(), v1.ClusterStatusResponse).cluster_id
+        client.call(v1.RecordBackupRequest(cluster_id=cluster_id, age_ms=2 * 3_600_000), v1.RecordBackupResponse)
+        wait_for("the backup is overdue", lambda: is_raised("BraidBackupOverdue"))
+
+        cluster.kill(0)
+        make_key("second")
+        cluster.start_all()
+        wait_for("the key is missed", lambda: is_raised("BraidClusterKeyMissing"))
+
+        cluster.flags = flags[1:]
+        cluster.add_node()
+        wait_for("the single copy is reported", lambda: is_raised("BraidSingleCopy"))

@@ -1,11 +1,13 @@
 """Real file systems that hold a tenth of the stream, with the default local retention."""
 
 import contextlib
+import json
 import random
 import subprocess
 
+import braid
 import pytest
-from cluster import BOUND_S
+from cluster import BOUND_S, wait_for
 from tiers import TieredCluster
 
 DISK_BYTES = 400 << 20
@@ -52,3 +54,39 @@ def test_disks_take_ten_times_their_size(disks):
                     assert is_intact, f"record {expected[key]}"
                     expected[key] += KEYS
         cluster.run("cluster", "check-bucket", "--deep")
+
+
+def test_the_doctors_advice_empties_a_full_disk_and_deletes_nothing(disks):
+    with (
+        TieredCluster(disks, 1, ["--disk-reserve-bytes=64MiB", "--throttle=off"]) as cluster,
+        cluster.client() as client,
+    ):
+        stream = client.stream("large")
+        stream.create()
+        wait_for("tiering begins", lambda: json.loads(cluster.run("cluster", "storage", "-o", "json"))["tiered"])
+        cluster.run("storage", "off")
+
+        acknowledged = []
+
+        def fill():
+            with stream.producer(delivery_timeout=5) as producer:
+                for number in range(RECORDS):
+                    producer.put("key", data(number))
+                    producer.flush()
+                    acknowledged.append(number)
+
+        with pytest.raises(braid.DeliveryError):
+            fill()
+
+        def finding():
+            return next((found for found in cluster.findings() if "affects stream large" in found["means"]), None)
+
+        wait_for("the doctor names the stream", finding)
+        for step in finding()["mend"]:
+            words = (step["command"] or "").replace("STREAM", stream.name).split()
+            # A rebalance is for those who have added nodes.
+            if words[:1] == ["braid"] and "rebalance" not in words:
+                cluster.run(*words[1:])
+        wait_for("all is well", lambda: not cluster.findings(), 300)
+        cluster.run("put", stream.name, "more")
+        assert stream.to_arrow()["data"].to_pylist()[: len(acknowledged)] == [data(n) for n in acknowledged]

@@ -27,7 +27,7 @@ use crate::config::{NodeConfig, OpenPort};
 use crate::control::Membership;
 use crate::maintenance::space::DiskSpace;
 use crate::peer::Dialer;
-use crate::replication::{Failure, GroupReplica, State};
+use crate::replication::{Failure, GroupReplica, Groups, State};
 use crate::routing::RouteError;
 use crate::sealing::Sealing;
 
@@ -127,24 +127,9 @@ impl Status {
         let silent = Duration::from_millis(self.silent_ms);
         let reports: Vec<_> =
             groups.all().iter().map(|replica| group_report(replica, me.node, silent, &zones)).collect();
-        let warned = |what: &str, group: GroupId, why: &str| format!("Raft group {group} {what} here: {why}");
-        let mut warnings = Vec::new();
-        for report in &reports {
-            warnings.extend(report.stopped.iter().map(|why| warned("has stopped", report.group, why)));
-            warnings.extend(report.damaged.iter().map(|why| warned("is corrupt", report.group, why)));
-        }
-        let repairs = groups.all().into_iter().filter_map(|replica| replica.status().replica.last_repair);
-        warnings.extend(repairs);
-        warnings.extend(groups.inconsistencies());
-        warnings.extend(self.cluster.clock.warning());
-        warnings.extend(self.space.warning());
-        let disk_stalled_for = groups.disk_stalled_for();
-        warnings.extend(disk_stalled_for.map(|age| format!("its disk has stalled for {} s", age.as_secs())));
-        warnings.extend(self.open_ports.iter().map(ToString::to_string));
         let failed =
             |(group, failure): (GroupId, Failure)| FailedReplica { group, why: failure.why, remedy: failure.remedy };
         let failed: Vec<FailedReplica> = groups.failures().into_iter().map(failed).collect();
-        warnings.extend(failed.iter().map(|failure| warned("does not run", failure.group, &failure.why)));
         // A node that restarts opens the catalog first, and takes seconds for the rest.
         let is_tried =
             |group: &GroupId| groups.replica(*group).is_some() || failed.iter().any(|failure| failure.group == *group);
@@ -152,6 +137,7 @@ impl Status {
         // A new cluster's catalog has a leader before it knows any node or group.
         let is_founded = catalog.state(|c| !c.groups().is_empty());
         let missing_cluster_key = self.missing_cluster_key();
+        let mut warnings = self.warnings(&groups, &reports, &failed);
         warnings.extend(missing_cluster_key.iter().map(|what| format!("cluster_key lacks the key for {what}")));
         Ok(NodeReport {
             node: me.node,
@@ -168,7 +154,7 @@ impl Status {
             stopping: false,
             groups: reports,
             space: self.space.now(),
-            disk_stalled_for,
+            disk_stalled_for: groups.disk_stalled_for(),
             failed_checks: catalog.state(|c| self.checks.failed(c)),
             client_address: self.client_advertise.clone(),
             level: self.membership.newest_level(),
@@ -193,8 +179,27 @@ impl Status {
         })
     }
 
+    /// What is wrong with this node's replicas, clock, disk and ports, in words.
+    fn warnings(&self, groups: &Groups, reports: &[GroupReport], failed: &[FailedReplica]) -> Vec<String> {
+        let warned = |what: &str, group: GroupId, why: &str| format!("Raft group {group} {what} here: {why}");
+        let mut warnings = Vec::new();
+        for report in reports {
+            warnings.extend(report.stopped.iter().map(|why| warned("has stopped", report.group, why)));
+            warnings.extend(report.damaged.iter().map(|why| warned("is corrupt", report.group, why)));
+        }
+        let repairs = groups.all().into_iter().filter_map(|replica| replica.status().replica.last_repair);
+        warnings.extend(repairs);
+        warnings.extend(groups.inconsistencies());
+        warnings.extend(self.cluster.clock.warning());
+        warnings.extend(self.space.warning());
+        warnings.extend(groups.disk_stalled_for().map(|age| format!("its disk has stalled for {} s", age.as_secs())));
+        warnings.extend(self.open_ports.iter().map(ToString::to_string));
+        warnings.extend(failed.iter().map(|failure| warned("does not run", failure.group, &failure.why)));
+        warnings
+    }
+
     /// What this node can't use because it lacks a cluster key, in words.
-    fn missing_cluster_key(&self) -> Option<String> {
+    pub fn missing_cluster_key(&self) -> Option<String> {
         let mut missing = self.unusable_with(|name| self.sealing.has_cluster_key(name));
         missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
         (!missing.is_empty()).then(|| missing.to_string())

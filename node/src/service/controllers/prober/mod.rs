@@ -24,6 +24,7 @@ use crate::replication::{CatalogHandle, GroupReplica, Groups};
 use crate::service::checks::{Checks, Source, Symptom};
 use crate::service::cluster::Cluster;
 use crate::service::group_readers::GroupReaders;
+use crate::service::status::Status;
 
 /// How long a leader may take to confirm its leadership.
 const CONFIRM: Duration = Duration::from_secs(2);
@@ -40,6 +41,7 @@ const UPLOAD_LAG_MAX: Duration = Duration::from_secs(600);
 /// Measures this node's health.
 pub struct Prober {
     cluster: Arc<Cluster>,
+    status: Arc<Status>,
     checks: Arc<Checks>,
     readers: Arc<GroupReaders>,
     tiering: Arc<TieredStorage>,
@@ -55,6 +57,7 @@ impl Prober {
     pub fn new(
         config: &NodeConfig,
         cluster: Arc<Cluster>,
+        status: Arc<Status>,
         checks: Arc<Checks>,
         readers: Arc<GroupReaders>,
         tiering: Arc<TieredStorage>,
@@ -63,6 +66,7 @@ impl Prober {
         let is_sole_founder = config.cluster.iter().all(|member| member.id == config.node_id);
         Prober {
             cluster,
+            status,
             checks,
             readers,
             tiering,
@@ -90,11 +94,25 @@ impl Prober {
         self.checks.observe(Source::Round, symptoms);
         self.checks.calls.forget_old();
         self.forget_failed_reads(groups);
+        self.show_risks(catalog);
+    }
+
+    /// Lets the alerts see what the doctor finds in the nodes' reports, and not in their checks.
+    fn show_risks(&self, catalog: &CatalogHandle) {
+        let metrics = &self.cluster.metrics;
+        metrics.show_single_copy(catalog.state(|c| !c.is_replicated() && c.nodes().len() > 1));
+        metrics.show_missing_cluster_key(self.status.missing_cluster_key().is_some());
     }
 
     fn disk_symptom(&self, groups: &Groups) -> Option<Symptom> {
+        if let Some(cause) = self.space.full() {
+            // The leader refuses the writes.
+            let led = groups.leaderships().into_iter();
+            let streams = led.flat_map(|(group, _)| streams_in(groups, group)).collect();
+            return Some(Symptom { streams, ..Symptom::new(Check::Disk, cause) });
+        }
         let stalled = groups.disk_stalled_for().map(|age| format!("a write has waited for {} s", age.as_secs()));
-        let cause = self.space.full().or(stalled).or_else(|| groups.disk_probe().error())?;
+        let cause = stalled.or_else(|| groups.disk_probe().error())?;
         Some(Symptom::new(Check::Disk, cause))
     }
 
