@@ -119,6 +119,11 @@ impl Catalog {
         self.storage.tenancy.is_disabled
     }
 
+    /// Whether tiering is off and its last object is gone, so that no node needs the object store.
+    pub fn has_tiering_ended(&self) -> bool {
+        self.is_tiering_disabled() && !self.is_tiered()
+    }
+
     /// The cluster's latest claim to its objects.
     pub fn claim(&self) -> Claim {
         self.storage.tenancy.claim

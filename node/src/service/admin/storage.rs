@@ -94,10 +94,10 @@ impl Admin {
     }
 
     async fn node_errors(&self, catalog: &CatalogHandle) -> BTreeMap<NodeId, String> {
-        let is_tiered = catalog.state(Catalog::is_tiered);
-        if !is_tiered && catalog.state(Catalog::is_tiering_disabled) {
+        if catalog.state(Catalog::has_tiering_ended) {
             return BTreeMap::new();
         }
+        let is_tiered = catalog.state(Catalog::is_tiered);
         let markers = self.tiering.ask_markers(catalog).await;
         let not_configured = Err(ObjectError::not_configured().to_string());
         if !is_tiered && markers.values().flatten().all(|marker| *marker == not_configured) {

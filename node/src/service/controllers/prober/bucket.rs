@@ -77,7 +77,7 @@ impl Prober {
         if !is_configured && !catalog.state(Catalog::is_tiered) {
             return None;
         }
-        let has_ended = catalog.state(|c| c.is_tiering_disabled() && !c.is_tiered());
+        let has_ended = catalog.state(Catalog::has_tiering_ended);
         let error = if has_ended { None } else { self.tiering.probe(catalog).await.err() };
         let is_tiered = catalog.state(Catalog::is_tiered);
         self.cluster.metrics.register_tier().is_up.set(u8::from(has_ended || is_tiered && error.is_none()));
