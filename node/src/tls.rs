@@ -248,9 +248,52 @@ mod tests {
     use braid_transport::NodeName;
 
     use super::*;
-    use crate::authority::{Authority, Certified};
+    use crate::authority::{Authority, Certified, leads_to};
 
     const HOUR_MS: u64 = 3_600_000;
+
+    fn config_in(dir: &Path) -> NodeConfig {
+        let config = NodeConfig::of(&[
+            ("node_id", &7),
+            ("zone", &"a"),
+            ("data_dir", &dir.display()),
+            ("cluster", &"id=7,zone=a,peer=127.0.0.1:7071,client=127.0.0.1:7070"),
+            ("insecure", &"on"),
+        ]);
+        config.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_separate_certificate_of_the_old_ca_is_reported_as_long_as_it_is_in_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            std::fs::write(dir.path().join(name), text).unwrap();
+            dir.path().join(name)
+        };
+        let (old, old_ca) = Authority::create("old").unwrap();
+        let (new, new_ca) = Authority::create("new").unwrap();
+        let name = NodeName { cluster: "c".into(), zone: "a".into(), node: 7 };
+        let certify = |authority: &Authority| authority.certify(&name, "::1", Duration::from_secs(7_200)).unwrap();
+        let client = certify(&old);
+        let files =
+            TlsFiles { certificate: file("client.pem", &client.certificate), key: file("client.key", &client.key) };
+        let mut config = config_in(dir.path());
+        config.peer_tls_ca_key = Some(file("ca.key", &new_ca.key));
+
+        // Without the old CA, a node recognizes its certificates only by the issuer of the peer port's.
+        for (peer_signer, reported_ca) in [(&old, &new_ca), (&new, &old_ca)] {
+            let peer = certify(peer_signer);
+            config.peer_tls = Some(PeerTlsFiles {
+                certificate: file("node.pem", &peer.certificate),
+                key: file("node.key", &peer.key),
+                ca: file("ca.pem", &format!("{}{}", old_ca.certificate, new_ca.certificate)),
+            });
+            let (_, followed) = open_clients(&config, &files).await.unwrap();
+            let in_use = CertificatesInUse::default();
+            followed.publish(&in_use);
+            assert!(leads_to(&in_use.get().client, &reported_ca.certificate));
+        }
+    }
 
     #[tokio::test]
     async fn a_node_with_the_key_of_its_ca_never_shows_an_expired_certificate() {
@@ -270,14 +313,7 @@ mod tests {
             key: file("node.key", &key),
             ca: file("ca.pem", &ca.certificate),
         };
-        let config = NodeConfig::of(&[
-            ("node_id", &7),
-            ("zone", &"a"),
-            ("data_dir", &dir.path().display()),
-            ("cluster", &"id=7,zone=a,peer=127.0.0.1:7071,client=127.0.0.1:7070"),
-            ("insecure", &"on"),
-        ]);
-        let mut config = config.unwrap();
+        let mut config = config_in(dir.path());
         let mut shown = BTreeSet::new();
 
         // For a day, somebody writes certificates that are valid for two hours, in each hour a new one.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use braid_backup::Damage;
 use braid_client::{GroupId, NodeId, Position, PutRecord, StreamSettings};
-use braid_env::bucket::sim::SimBucket;
+use braid_env::bucket::sim::{Faults, SimBucket};
 use braid_env::disk::sim::Survive;
 use braid_env::time::{self, Instant};
 use braid_sim::inspect;
@@ -160,6 +160,46 @@ fn a_leader_without_the_bucket_is_a_finding_and_gives_way_to_the_only_node_with_
 
             let unable = stage.world.nodes().into_iter().filter(|node| *node != able);
             unable.for_each(|node| stage.restart_with(node, stage.world.bucket.clone()));
+            stage.await_well().await;
+        },
+    );
+}
+
+#[test]
+fn a_leader_whose_configuration_has_lost_the_object_store_is_a_finding_and_gives_way() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..20).await;
+            stage.evicted().await;
+            let bare = stage.leader().unwrap();
+            let restart_with_setting = |setting: Option<&str>| {
+                stage.world.configure(|config| config.object_store = setting.map(Into::into));
+                stage.restart_with(bare, stage.world.bucket.clone());
+            };
+            restart_with_setting(None);
+            let words = [&format!("Tiered storage fails on node {bare}"), "no object_store setting"];
+            stage.await_finding(NOTICE, &words).await;
+            stage.assert_finding_stays(&words).await;
+            assert_ne!(stage.leader(), Some(bare));
+            stage.assert_reads(Position::TrimHorizon, 0..20).await;
+            restart_with_setting(Some("file:///bucket"));
+            stage.await_well().await;
+        },
+    );
+}
+
+#[test]
+fn a_claim_that_is_not_renewed_is_a_finding_without_any_upload() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..20).await;
+            stage.evicted().await;
+            stage.await_well().await;
+            stage.world.bucket.set_faults(Faults { is_full: true, ..Faults::default() });
+            stage.await_finding(2 * NOTICE, &["the claim to the objects is not renewed"]).await;
+            stage.world.bucket.set_faults(Faults::default());
             stage.await_well().await;
         },
     );

@@ -48,3 +48,21 @@ async fn a_restore_is_a_gap_whether_or_not_the_agent_runs() {
     let output = host.command(&["status"]).output().unwrap();
     assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("can't ask"), "{output:?}");
 }
+
+#[tokio::test]
+async fn a_stream_that_comes_late_is_no_gap_but_one_that_a_restore_removes_is() {
+    let mut host = Host::new(1, json!({})).await;
+    let backups = host.path("backups").display().to_string();
+    host.braid(&["stream", "delete", "s", "--yes"]);
+    host.braid(&["backup", "create", &backups]);
+    host.append("app.log", lines(0..10));
+    host.start();
+    host.wait_until("the agent misses its stream", || host.log().contains("can't send to stream"));
+    let create = || host.cluster.braid(&["stream", "create", "s"]).output().unwrap();
+    host.wait_until("the name is free again", || create().status.success());
+    assert_eq!(host.sent().concat(), lines(0..10));
+
+    host.stop();
+    restore_in_place(&mut host.cluster, &backups).await;
+    host.wait_until("the file is a gap", || host.status("app.log") == (Some(4), "gap".to_owned()));
+}

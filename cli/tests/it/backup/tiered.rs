@@ -179,6 +179,9 @@ async fn lost_objects_are_repaired_or_given_up() {
     assert_eq!(texts(&old).await, ["first", "in the backup", "last"]);
     let got = old.braid(&["get", "s"]).output().unwrap();
     assert!(String::from_utf8_lossy(&got.stderr).contains("1 records are lost"), "{got:?}");
+    json(&old, "storage accept-loss s --undo", 0);
+    run(&old, &["get", "s"], 1);
+    json(&old, "storage accept-loss s --yes", 0);
     assert!(run(&old, &["storage", "accept-loss", "nope"], 3).contains("nope"));
     assert_eq!(json(&old, "cluster check-bucket", 0)["lost"][0]["accepted"], true);
     assert_eq!(json(&old, &format!("backup create {backup}"), 0)["recorded"], true);
@@ -186,4 +189,39 @@ async fn lost_objects_are_repaired_or_given_up() {
 
     old.kill(0);
     assert_eq!(texts(&restore(&backup, &settings).await).await, ["first", "in the backup", "last"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_of_a_cluster_that_may_run_are_neither_purged_nor_replaced_by_a_drill() {
+    let bucket = tempfile::tempdir().unwrap();
+    let settings = format!("{SETTINGS}\nobject_store = 'file://{}'", bucket.path().display());
+    let mut old = start(&settings).await;
+    put_and_evict(&old, &["first"]).await;
+    let backup = file(&old, "backup");
+    json(&old, &format!("backup create {backup}"), 0);
+    old.kill(0);
+
+    // A cluster that has never started has no claim, like one below the feature level of claims.
+    let unused = one_node(&settings);
+    let config = file(&unused, "node-1.toml");
+    let restored = braid(&["restore", &backup, "--config", &config]).unwrap();
+    let id = restored["cluster"].as_str().unwrap();
+    let purge = ["storage", "purge", id, "--yes", "--config", &config];
+    assert!(braid(&purge).unwrap_err().0.contains("has left no claim"));
+    assert_eq!(object_files(&bucket.path().join(id)).len(), 1);
+    assert_eq!(braid(&[&purge[..], &["--without-claim"]].concat()).unwrap()["deleted"], 1);
+
+    let mut live = one_node(&settings);
+    let restored = braid(&["restore", &backup, "--config", &file(&live, "node-1.toml")]).unwrap();
+    let id = restored["cluster"].as_str().unwrap();
+    let folder = bucket.path().join(id);
+    live.start_all().await;
+    until("a claim", || folder.join("claim").exists()).await;
+    let object = object_files(&folder).remove(0);
+    fs::write(&object, "not the backup's").unwrap();
+
+    let drill = one_node(&settings);
+    let refusal = braid(&["restore", &backup, "--cluster", id, "--config", &file(&drill, "node-1.toml")]).unwrap_err();
+    assert!(refusal.0.contains("corrupt"), "{refusal:?}");
+    assert_eq!(fs::read_to_string(&object).unwrap(), "not the backup's");
 }
