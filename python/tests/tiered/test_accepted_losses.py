@@ -48,9 +48,8 @@ def test_a_table_is_refused(damaged):
         damaged.stream.to_arrow()
 
 
-@pytest.mark.parametrize("kind", ["delivery", "query"])
-def test_a_worker_counts_the_lost_records(damaged, tmp_path, kind):
-    cluster = damaged.cluster
+def assert_counted(cluster, tmp_path, kind, **counts):
+    """Runs a delivery or a query on the stream, until its totals are these."""
     options = {
         "delivery": ["--to", (tmp_path / "lake").as_uri(), "--every=1s", "--from=trim-horizon"],
         "query": ["--into=results", "--backfill", "SELECT n FROM damaged"],
@@ -59,7 +58,7 @@ def test_a_worker_counts_the_lost_records(damaged, tmp_path, kind):
     def totals():
         return json.loads(cluster.run(kind, "describe", kind, "-o", "json"))["totals"]
 
-    expected = {"delivered": len(KEPT), "failed": 0, "filtered": 0, "expired": len(FIRST) + len(LAST)}
+    expected = {"failed": 0, "filtered": 0, **counts}
     (tmp_path / "worker.toml").write_text(f'directories = ["{tmp_path}"]')
     with subprocess.Popen(cluster.command("worker", "--config", tmp_path / "worker.toml")) as worker:
         try:
@@ -67,6 +66,23 @@ def test_a_worker_counts_the_lost_records(damaged, tmp_path, kind):
             wait_for("all records are accounted for", lambda: totals() == expected)
         finally:
             worker.kill()
+
+
+@pytest.mark.parametrize("kind", ["delivery", "query"])
+def test_a_worker_counts_the_lost_records(damaged, tmp_path, kind):
+    assert_counted(damaged.cluster, tmp_path, kind, delivered=len(KEPT), expired=len(FIRST) + len(LAST))
+
+
+def test_a_backfill_counts_the_lost_records_at_an_open_shards_tip(tmp_path):
+    with TieredCluster(tmp_path, 1) as cluster, cluster.client() as client:
+        stream = client.stream("damaged")
+        stream.create()
+        for _ in range(2):
+            cluster.run("put", stream.name, '{"n": 1}')
+            cluster.evict(stream)
+        max(cluster.bucket.glob("*/*/0*")).unlink()
+        cluster.run("storage", "accept-loss", stream.name, "--yes")
+        assert_counted(cluster, tmp_path, "query", delivered=1, expired=1)
 
 
 def test_the_doctors_advice_puts_back_what_a_backup_has_and_gives_up_the_rest(tmp_path):

@@ -148,7 +148,11 @@ impl<'a> Execution<'a> {
         let in_step = self.runner.spec.window.is_some();
         let (inputs, frontier_ms) =
             if self.state.has_due_windows() { (Vec::new(), 0) } else { self.source.cut(in_step) };
-        self.write(self.state.checkpoint(), inputs, Closing::Frontier(frontier_ms), self.source.now_ms()).await?;
+        let before = self.state.checkpoint();
+        if self.state.is_end(frontier_ms) {
+            self.state.count_lost(self.source.lost_at_ends());
+        }
+        self.write(before, inputs, Closing::Frontier(frontier_ms), self.source.now_ms()).await?;
         Ok(self.stored_at != stored_at)
     }
 

@@ -56,7 +56,7 @@ struct Reader {
     /// The cluster's time at the last read.
     read_ms: u64,
     next_read: Instant,
-    /// The number of records after the last one that was read whose loss is accepted.
+    /// The number of lost records since the last record that was read.
     lost: u64,
     is_at_tip: bool,
     has_ended: bool,
@@ -165,7 +165,7 @@ impl<'a> Source<'a> {
             if !children.is_empty() || !self.listed.contains_key(&index) {
                 let reader = self.readers.remove(&index).expect("it has ended");
                 if !self.feed(index).is_replay {
-                    state.count_expired(reader.lost);
+                    state.count_lost(reader.lost);
                 }
                 state.finish(index, &children);
             }
@@ -230,6 +230,12 @@ impl<'a> Source<'a> {
         (inputs, frontier_ms)
     }
 
+    /// The number of lost records that no record follows, in the shards that are being read.
+    pub fn lost_at_ends(&self) -> u64 {
+        let counted = self.readers.iter().filter(|(index, _)| !self.feed(**index).is_replay);
+        counted.map(|(_, reader)| reader.lost).sum()
+    }
+
     fn frontier_ms(&self) -> u64 {
         self.readers.values().map(|reader| reader.frontier_ms).min().unwrap_or(0)
     }
@@ -284,7 +290,7 @@ impl Reader {
     /// `None`: the stream has forgotten the shard.
     fn push(&mut self, index: u32, fetched: Option<Fetched>, started: Instant, end_ms: u64) {
         self.has_ended = fetched.as_ref().is_none_or(|fetched| fetched.end_of_shard);
-        let fetched = fetched.unwrap_or_default();
+        let mut fetched = fetched.unwrap_or_default();
         let Fetched { ref records, has_more, throttle, time, .. } = fetched;
         self.read_ms = time.map_or(self.read_ms, unix_ms);
         if let Some(last) = records.last() {
@@ -299,7 +305,8 @@ impl Reader {
         if records.last().is_some_and(|last| unix_ms(last.arrival) >= end_ms) {
             (self.frontier_ms, self.has_ended) = (last_frontier_ms(end_ms), false);
         }
-        self.buffer.extend(inputs(index, fetched, &mut self.lost).take_while(|input| input.arrival_ms < end_ms));
+        fetched.records.retain(|record| unix_ms(record.arrival) < end_ms);
+        self.buffer.extend(inputs(index, fetched, &mut self.lost));
         self.next_read = (Instant::now() + throttle).max(if has_more { started } else { started + POLL_INTERVAL });
     }
 }

@@ -149,9 +149,21 @@ impl State {
         }
     }
 
-    /// Counts missing records that no step will notice: those that open windows may have had, or a shard's last ones.
+    /// Retention has removed records that open windows may have had.
     pub fn count_expired(&mut self, records: u64) {
         self.counts.expired += records;
+    }
+
+    /// Counts lost records that no record will follow. After the query's end, a restart may meet them again.
+    pub fn count_lost(&mut self, records: u64) {
+        if !self.is_end(self.frontier_ms) {
+            self.counts.expired += records;
+        }
+    }
+
+    /// Whether the query takes no records after this frontier.
+    pub fn is_end(&self, frontier_ms: u64) -> bool {
+        frontier_ms >= self.last_frontier_ms
     }
 
     /// `inputs` continue each shard where it was, and are ordered by shard. The id of a new step is at least `now_ms`, so that
@@ -237,7 +249,7 @@ impl State {
             references: Vec::new(),
             warnings: self.columns.warnings(),
             rules: self.rules,
-            is_complete: self.frontier_ms >= self.last_frontier_ms && self.window_bytes() == 0,
+            is_complete: self.is_end(self.frontier_ms) && self.window_bytes() == 0,
         }
     }
 
@@ -313,8 +325,9 @@ impl State {
     }
 
     fn close_due(&mut self) -> Vec<Table> {
+        let has_ended = self.is_end(self.frontier_ms);
         let Some((windows, watermark)) = &mut self.windows else { return Vec::new() };
-        let until_ms = if self.frontier_ms >= self.last_frontier_ms {
+        let until_ms = if has_ended {
             windows.last_end_ms().inspect(|end_ms| watermark.raise(*end_ms))
         } else {
             if !self.is_unordered {
