@@ -14,6 +14,7 @@ from braid import _exit, _portal
 from braid._client import AsyncClient
 from braid._consumer import Consumer
 from braid._delivery import Delivery
+from braid._errors import BraidError
 from braid._group import AsyncGroupConsumer
 from braid._handle import Handle
 from braid._import import Import, ImportSummary
@@ -158,14 +159,19 @@ class Stream(_Wrapper[AsyncStream]):
         delivery_timeout: float = ProducerOptions.delivery_timeout,
     ) -> ImportSummary:
         """Stores each (partition key, data) pair once, across restarts: see `AsyncStream.import_records`."""
+        _portal.check_not_forked()
+        cluster = _portal.run(self._inner._cluster_id())
         # The caller's thread reads the input, which may block, or belong to that thread as a database cursor does.
-        with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
-            resumed = Import(writer._inner._session, input_number)
-            cluster = _portal.run(self._inner._cluster_id())
-            for partition_key, data in records:
-                for entry in resumed.push(Entry(partition_key, data, writer._inner.max_record_bytes)):
-                    writer._enqueue(entry)
-            summary = resumed.finish()
+        try:
+            with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
+                resumed = Import(writer._inner._session, input_number)
+                for partition_key, data in records:
+                    for entry in resumed.push(Entry(partition_key, data, writer._inner.max_record_bytes)):
+                        writer._enqueue(entry)
+                summary = resumed.finish()
+        except BraidError:
+            _portal.run(self._inner._check_not_restored(cluster))
+            raise
         _portal.run(self._inner._check_not_restored(cluster))
         return summary
 

@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 
 from braid._descriptions import GroupDescription, Limits, Shard, StreamDescription
 from braid._errors import (
-    AccessDeniedError,
     AlreadyExistsError,
     BraidError,
     DataLossError,
@@ -43,6 +42,7 @@ Input = Union[Iterable[tuple[str, Data]], AsyncIterable[tuple[str, Data]]]
 _SHARDS_MAX = 10_000
 _BATCH_RECORDS_MAX = 10_000
 _STATUS_POLL_INTERVAL = 0.05
+_CLUSTER_ID_TIMEOUT = 2.0
 
 
 class AsyncStream:
@@ -114,13 +114,17 @@ class AsyncStream:
             DeliveryError: Some records failed. Run the import again.
             DataLossError: The cluster was restored from a backup meanwhile. Import under another producer's name.
         """
-        async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
-            resumed = Import(writer._session, input_number)
-            cluster = await self._cluster_id()
-            async for partition_key, data in _iterate(records):
-                for entry in resumed.push(Entry(partition_key, data, writer.max_record_bytes)):
-                    await writer._enqueue(entry)
-            summary = resumed.finish()
+        cluster = await self._cluster_id()
+        try:
+            async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
+                resumed = Import(writer._session, input_number)
+                async for partition_key, data in _iterate(records):
+                    for entry in resumed.push(Entry(partition_key, data, writer.max_record_bytes)):
+                        await writer._enqueue(entry)
+                summary = resumed.finish()
+        except BraidError:
+            await self._check_not_restored(cluster)
+            raise
         await self._check_not_restored(cluster)
         return summary
 
@@ -345,16 +349,19 @@ class AsyncStream:
         await self._transport.call(request, v1.ChangeConsumerGroupResponse, Effect.ONCE)
 
     async def _cluster_id(self) -> str:
-        """Empty if the node is too old to tell it, or the key may not ask."""
+        """Empty if the node does not tell it, or not at once."""
         request = v1.DescribeStreamRequest(stream_name=self.name)
         try:
-            return (await self._transport.call(request, v1.DescribeStreamResponse)).cluster_id
-        except AccessDeniedError:
+            response = await self._transport.call(request, v1.DescribeStreamResponse, timeout=_CLUSTER_ID_TIMEOUT)
+        except BraidError:
             return ""
+        return response.cluster_id
 
     async def _check_not_restored(self, cluster: str) -> None:
         """An import that has outlasted a restore has a hole, which the next run takes for stored."""
-        now = cluster and await self._cluster_id()
+        if not cluster:
+            return
+        now = await self._cluster_id()
         if now and now != cluster:
             raise DataLossError(
                 f"cluster {now} replaced cluster {cluster} during this import: a restore loses the records that were "
