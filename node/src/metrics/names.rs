@@ -149,7 +149,7 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
     (DISK_SIZE, Kind::Gauge, Unit::Bytes, "Size of the data directory's file system."),
     (REPLICAS_DOWN, Kind::Gauge, NO_UNIT, "Replicas that should run on this node and do not."),
     (CHECK_FAILING, Kind::Gauge, NO_UNIT, "1 if this health `check` fails on the node, else 0."),
-    (SINGLE_COPY, Kind::Gauge, NO_UNIT, "1 if several nodes keep one copy of each record."),
+    (SINGLE_COPY, Kind::Gauge, NO_UNIT, "1 if the cluster has several nodes, but one copy."),
     (CLUSTER_KEY_MISSING, Kind::Gauge, NO_UNIT, "1 if the node lacks a cluster key that is in use."),
     (LIMIT_USED, Kind::Gauge, NO_UNIT, "The used part of a `limit`, in the fullest Raft group that the node leads."),
     (MEMORY_HELD, Kind::Gauge, Unit::Bytes, "Bytes held in memory, by part of memory_bytes."),

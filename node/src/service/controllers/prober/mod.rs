@@ -97,10 +97,11 @@ impl Prober {
         self.show_risks(catalog);
     }
 
-    /// Lets the alerts see what the doctor finds in the nodes' reports, and not in their checks.
+    /// Exports two of the doctor's findings as gauges.
     fn show_risks(&self, catalog: &CatalogHandle) {
         let metrics = &self.cluster.metrics;
-        metrics.show_single_copy(catalog.state(|c| !c.is_replicated() && c.nodes().len() > 1));
+        let staying_nodes = |c: &Catalog| c.places().values().filter(|place| !place.emptied).count();
+        metrics.show_single_copy(catalog.state(|c| !c.is_replicated() && staying_nodes(c) > 1));
         metrics.show_missing_cluster_key(self.status.missing_cluster_key().is_some());
     }
 
