@@ -27,7 +27,8 @@ pub use lease::{CommitId, LeaseEvent};
 pub use crate::payload::{Corrupt, Payload};
 pub use shard::{Ack, ShardKey, ShardView};
 pub use sorted::{
-    AdminOp, Appearance, Attempt, Denial, FinalPass, History, Life, PageRead, Place, Put, Read, ReadKind, Value,
+    AdminOp, Appearance, Attempt, Denial, FinalPass, History, Life, PageRead, Place, Put, Read, ReadKind, RefusedRead,
+    Value,
 };
 
 /// Virtual nanoseconds since the run began.

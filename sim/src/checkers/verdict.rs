@@ -41,7 +41,7 @@ struct Calls {
     stream: Arc<str>,
 }
 
-/// When all of them were refused through the cluster's fault.
+/// A time in which the node refused all these calls through the cluster's fault.
 struct Outage {
     calls: Calls,
     during: Range<Ns>,
@@ -86,7 +86,9 @@ fn outages(history: &History) -> Vec<Outage> {
     };
     for put in &history.puts {
         let is_answered = put.outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Unknown { .. }));
-        if let Some(returned) = put.returned.filter(|_| is_answered) {
+        if let Some(returned) = put.returned
+            && is_answered
+        {
             let is_failure =
                 |outcome: &Outcome| matches!(outcome, Outcome::Refused { reason } if is_clusters_fault(*reason));
             note(&put.via, "puts to", &put.call.stream, returned, put.outcomes.iter().all(is_failure));
@@ -96,13 +98,9 @@ fn outages(history: &History) -> Vec<Outage> {
         for page in &read.pages {
             note(&page.via, "reads of", &read.stream, page.returned, false);
         }
-        // A chain's calls may go to several nodes, and the history has only the first one's for a failure.
-        if let Some((at, Some(failed))) = &read.ended
-            && failed.refused
-            && read.pages.is_empty()
-        {
-            note(&read.via, "reads of", &read.stream, *at, is_clusters_fault(failed.reason));
-        }
+    }
+    for refusal in &history.refused_reads {
+        note(&refusal.via, "reads of", &refusal.stream, refusal.at, is_clusters_fault(refusal.reason));
     }
     let mut outages = Vec::new();
     for (calls, responses) in responses {

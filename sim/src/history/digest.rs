@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::{
     Admin, AdminOp, At, Attempt, Call, ClientId, Denial, Event, Failed, History, IteratorKind, Note, OpId, Outcome,
-    Page, PageRead, Place, Put, Read, ReadKind, Reason, Returned, ShardKey, ShardView, Via, What,
+    Page, PageRead, Place, Put, Read, ReadKind, Reason, RefusedRead, Returned, ShardKey, ShardView, Via, What,
 };
 
 impl History {
@@ -20,6 +20,7 @@ impl History {
             notes: (0..events.len()).filter(|nth| matches!(events[*nth].what, What::Note(_))).collect(),
             puts: Vec::new(),
             values: BTreeMap::new(),
+            refused_reads: Vec::new(),
             reads: Vec::new(),
             chains: BTreeMap::new(),
             admin: Vec::new(),
@@ -210,7 +211,9 @@ impl Digest {
             }
             (Pending::Read(read), Returned::Ended) => self.history.reads[*read].ended = Some((at, None)),
             (Pending::Read(read), Returned::Failed(failed)) => {
-                self.history.reads[*read].ended = Some((at, Some(failed.clone())));
+                let read = &mut self.history.reads[*read];
+                read.ended = Some((at, Some(failed.clone())));
+                self.history.refused_reads.extend(refusal(read, &read.via, at, failed));
             }
             (Pending::Consumer { .. }, Returned::Ended | Returned::Failed(_)) => {
                 let failed = match with {
@@ -229,7 +232,9 @@ impl Digest {
                 let admin = &mut self.history.admin[*admin];
                 (admin.returned, admin.result) = (Some(at), Some(Err(failed.clone())));
             }
-            (Pending::Page { .. }, Returned::Failed(_)) => {}
+            (Pending::Page { read, via, .. }, Returned::Failed(failed)) => {
+                self.history.refused_reads.extend(refusal(&self.history.reads[*read], via, at, failed));
+            }
             (_, with) => panic!("{op} cannot return {with:?}"),
         }
         self.pending.remove(&op);
@@ -303,4 +308,8 @@ impl Digest {
         let (via, invoked, page) = (read.via.clone(), read.invoked, page.clone());
         read.pages.push(PageRead { op, via, invoked, returned, limit: 0, page });
     }
+}
+
+fn refusal(read: &Read, via: &Via, at: At, failed: &Failed) -> Option<RefusedRead> {
+    failed.refused.then(|| RefusedRead { via: via.clone(), stream: read.stream.clone(), at, reason: failed.reason })
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{
     Admin, AdminDone, At, ClientId, Delivery, Event, Failed, IteratorKind, Listing, Note, OpId, Order, Outcome, Page,
-    PutCall, Seen, Sent, ShardKey, ShardView, StreamFacts, Via, What,
+    PutCall, Reason, Seen, Sent, ShardKey, ShardView, StreamFacts, Via, What,
 };
 
 /// Everything a run's clients saw.
@@ -24,6 +24,7 @@ pub struct History {
     pub reads: Vec<Read>,
     /// The chain that each call began; for a consumer, the first one.
     pub(super) chains: BTreeMap<OpId, usize>,
+    pub refused_reads: Vec<RefusedRead>,
     pub admin: Vec<AdminOp>,
     /// Calls whose answer was that a stream or shard does not exist.
     pub denials: Vec<Denial>,
@@ -122,6 +123,15 @@ pub struct PageRead {
     /// The maximum number of records.
     pub limit: u32,
     pub page: Arc<Page>,
+}
+
+/// A call for an iterator, a page or a subscription that got an error.
+#[derive(Clone, Debug)]
+pub struct RefusedRead {
+    pub via: Via,
+    pub stream: Arc<str>,
+    pub at: At,
+    pub reason: Reason,
 }
 
 /// An administrative call.
