@@ -1,6 +1,6 @@
 //! Notes about rights that are wider than they need to be: destinations, rules, and the key of the devices' CA.
 //!
-//! What the doctor's own key may not read is left out.
+//! What the doctor's own key may not read becomes a note.
 
 use std::time::Duration;
 
@@ -50,15 +50,16 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
 async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Finding>, Error>>) -> Vec<Finding> {
     match timeout(FETCH_TIMEOUT, findings).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(error)) if is_out_of_reach(&error) && !is_denied(&error) => Vec::new(),
+        Ok(Err(error)) if is_absent(&error) => Vec::new(),
         Ok(Err(error)) => vec![unexamined::from_error(subject, &error)],
         Err(_) => vec![unexamined::finding(subject, "the request timed out")],
     }
 }
 
-/// Whether this key may not ask for it.
-pub(super) fn is_denied(error: &Error) -> bool {
-    matches!(error, Error::Cluster(error) if error.reason() == Some(Reason::PermissionDenied))
+/// Whether there is nothing to examine.
+pub(super) fn is_absent(error: &Error) -> bool {
+    let is_denied = matches!(error, Error::Cluster(error) if error.reason() == Some(Reason::PermissionDenied));
+    is_out_of_reach(error) && !is_denied
 }
 
 /// Whether it is forbidden, absent, or unknown to an older node.

@@ -12,7 +12,7 @@ use braid_devices::sql::warnings;
 use braid_devices::table::{Layout, Stored};
 use tokio::time::timeout;
 
-use super::access::{is_denied, is_out_of_reach};
+use super::access::is_absent;
 use super::{Finding, Step, Urgency, unexamined};
 use crate::Error;
 use crate::text::{bytes_text, escaped, tally_text};
@@ -25,7 +25,7 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
         match client.describe_stream(BUS).await.map_err(Error::from) {
             Ok(_) => findings(client).await,
             // Without the bus there are no devices.
-            Err(error) if is_out_of_reach(&error) && !is_denied(&error) => Ok(Vec::new()),
+            Err(error) if is_absent(&error) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     };
