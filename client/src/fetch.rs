@@ -99,6 +99,7 @@ impl Client {
             max_bytes,
             reader: reader.to_owned(),
             accept_encoded: true,
+            track_lag: false,
         };
         let caller = self.caller.bounded().routed_to(group);
         let call =

@@ -159,6 +159,7 @@ mod tests {
                 approximate_arrival_timestamp_ms: ms,
                 partition_key: "é".to_owned(),
                 data: data.into(),
+                offset: None,
             }
         });
         let old = RecordSlice::decode(single.into(), None).unwrap();

@@ -251,7 +251,7 @@ impl Reader {
             };
             self.is_positioned(self.cursor.position());
             let (limit, reader) = (self.options.max_poll_records, self.options.name.clone());
-            let request = v1::GetRecordsRequest { shard_iterator: iterator, limit, reader };
+            let request = v1::GetRecordsRequest { shard_iterator: iterator, limit, reader, max_bytes: 0 };
             // Hold the permit until the records are handed over: it limits memory.
             let fetches = Arc::clone(&self.fetches);
             let permit = fetches.acquire_owned().await.expect("never closed");

@@ -159,5 +159,6 @@ fn said_of(shard: ShardId, epoch: u64, it: Progress, released: bool) -> v1::Shar
         sequence_number: it.after.map(|number| number.to_string()).unwrap_or_default(),
         finished: it.finished,
         released,
+        start_offset: None,
     }
 }

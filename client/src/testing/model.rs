@@ -292,6 +292,7 @@ impl State {
             records,
             encoded: None,
             gap: None,
+            missed: 0,
             continuation_sequence_number: shard.continuation(next),
             // This is at least 1 while records are left, because 0 means the tip.
             millis_behind_latest: left as u64,
@@ -404,6 +405,7 @@ impl FakeShard {
             approximate_arrival_timestamp_ms: *arrival_ms,
             data: record.data().clone(),
             partition_key: record.partition_key().to_owned(),
+            offset: Some(offset as u64),
         }
     }
 

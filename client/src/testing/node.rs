@@ -242,6 +242,7 @@ impl Braid for FakeNode {
         Ok(Response::new(v1::GetRecordsResponse {
             records: read.records,
             gap: None,
+            missed: read.missed,
             next_shard_iterator: if read.end_of_shard { String::new() } else { format!("{next}@{shard}@{stream}") },
             millis_behind_latest: read.millis_behind_latest,
             child_shards: read.child_shards,

@@ -33,6 +33,18 @@ pub enum IteratorKind {
     AtTimestamp(u64),
 }
 
+impl IteratorKind {
+    /// The offset that it names, whether or not the shard still has that record.
+    pub fn offset(self) -> Option<Offset> {
+        match self {
+            IteratorKind::AtSequence(number) => Some(number.offset),
+            IteratorKind::AfterSequence(number) if number.is_beginning() => Some(Offset::ZERO),
+            IteratorKind::AfterSequence(number) => Some(Offset(number.offset.0.saturating_add(1))),
+            IteratorKind::TrimHorizon | IteratorKind::Latest | IteratorKind::AtTimestamp(_) => None,
+        }
+    }
+}
+
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Position {
     /// The offset of the next record.

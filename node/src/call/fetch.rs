@@ -20,6 +20,8 @@ pub struct Fetch {
     pub bytes_max: u64,
     /// Whose read rate it counts against.
     pub reader: ConsumerName,
+    /// Whether the reader's position is noted, for its lag.
+    pub tracks_lag: bool,
 }
 
 /// The result of a [`Fetch`].

@@ -28,7 +28,7 @@ pub use fetch::{Fetch, Fetched, Tip, Tips, Watch};
 pub use groups::{Described, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Metadata};
 pub use health::{Check, FailedCheck};
 pub use keyed::{HomeView, SlotCall, SlotReply};
-pub use records::{Begun, Child, Event, Events, Numbers, OpenedProducer, PutOptions, Read, Subscribe, Verdict};
+pub use records::{Begun, Child, Event, Events, Numbers, OpenedProducer, Poll, PutOptions, Read, Subscribe, Verdict};
 pub use report::{
     FailedReplica, GroupReport, LoadReport, Measured, NodeDetails, NodeReport, ReplicaReport, ShardLoads, SplitAdvice,
 };

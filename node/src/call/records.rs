@@ -170,6 +170,16 @@ pub struct Begun {
     pub before: Option<SequenceNumber>,
 }
 
+/// A read at an iterator.
+#[derive(Clone, Copy, Debug)]
+pub struct Poll<'a> {
+    pub iterator: &'a str,
+    pub records_max: usize,
+    pub bytes_max: u64,
+    /// The name that the reader gives itself.
+    pub reader: &'a str,
+}
+
 /// Records, and where to continue.
 #[derive(Clone, Debug)]
 pub struct Read {
@@ -177,6 +187,8 @@ pub struct Read {
     pub records: StoredRecords,
     /// The records before them whose loss is accepted.
     pub gap: Option<Range<Offset>>,
+    /// The number of records that were passed over: trimmed ones, and those of `gap`.
+    pub missed: u64,
     /// The next iterator; or, at the end of a closed shard, the shards that continue it.
     pub next: Result<String, Vec<Child>>,
     /// How far the reader is behind the tip, in milliseconds.

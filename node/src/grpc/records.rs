@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use braid_probe::{Mark, reachable, sometimes};
 use braid_proto::v1;
-use braid_stream::limits::{GET_RECORDS_MAX, READER_CHARS_MAX};
+use braid_stream::limits::{GET_BYTES_MAX, GET_RECORDS_MAX, READER_CHARS_MAX};
 use braid_stream::name::ProducerName;
 use braid_stream::record::RequestError;
 use braid_stream::sequence::SequenceNumber;
@@ -12,16 +12,19 @@ use futures_util::{Stream, StreamExt};
 use tonic::Status;
 
 use super::streams::stream_name;
-use crate::call::{Call, Error, Numbers, PutOptions, Reason, Subscribe};
+use crate::call::{Call, Error, Numbers, Poll, PutOptions, Reason, Subscribe};
 use crate::service::Service;
 use crate::wire::error::to_status;
 use crate::wire::fetch::{from_fetch, from_watch, to_fetched, to_tips};
 use crate::wire::records::{
-    ITERATOR_START, SUBSCRIPTION_START, StartFields, from_expected, from_record, from_run, from_start, to_begun,
-    to_event, to_forwarded, to_opened, to_read, to_verdict,
+    EventEncoder, ITERATOR_START, SUBSCRIPTION_START, StartFields, from_expected, from_record, from_run, from_start,
+    to_begun, to_forwarded, to_opened, to_read, to_verdict,
 };
 use crate::wire::shard_index;
 use crate::wire::slices::{from_slices, numbers_of, to_appended};
+
+/// gRPC's clients accept messages of 4 MiB by default. The rest is for 10,000 sequence numbers, times and offsets.
+const GET_BYTES_DEFAULT: u64 = 3 << 20;
 
 /// The events of a subscription, as API messages.
 pub type Told = Pin<Box<dyn Stream<Item = Result<v1::SubscribeToShardEvent, Status>> + Send>>;
@@ -157,7 +160,7 @@ pub async fn get(
     call: &Call,
     message: v1::GetRecordsRequest,
 ) -> Result<v1::GetRecordsResponse, Error> {
-    let limit = match message.limit as usize {
+    let records_max = match message.limit as usize {
         0 => GET_RECORDS_MAX,
         limit @ 1..=GET_RECORDS_MAX => limit,
         limit => {
@@ -165,8 +168,16 @@ pub async fn get(
             return Err(Error::invalid("limit", why));
         }
     };
+    let bytes_max = match message.max_bytes {
+        // An older node forwards calls of the Kinesis API without the field.
+        0 if call.is_forwarded() => GET_BYTES_MAX,
+        0 => GET_BYTES_DEFAULT,
+        bytes @ 1..=GET_BYTES_MAX => bytes,
+        bytes => return Err(Error::invalid("max_bytes", format!("{bytes}: at most {GET_BYTES_MAX} are allowed"))),
+    };
     let reader = reader_name(&message.reader)?;
-    service.reads.records(call, &message.shard_iterator, limit, reader).await.map(to_read)
+    let poll = Poll { iterator: &message.shard_iterator, records_max, bytes_max, reader };
+    service.reads.records(call, poll).await.map(to_read)
 }
 
 /// Checks the name that a reader gives itself.
@@ -185,8 +196,8 @@ pub async fn subscribe(service: &Service, call: &Call, message: v1::SubscribeToS
     let (consumer, reader) = (message.consumer, reader_name(&message.reader)?.to_string());
     let events = service.reads.subscribe(call, &Subscribe { stream, shard, from, consumer, reader }).await;
     let events = events.map_err(|error| named(error, SUBSCRIPTION_START))?;
-    let encoded = message.accept_encoded;
-    Ok(Box::pin(events.map(move |event| event.map(|event| to_event(event, encoded)).map_err(to_status))))
+    let mut encoder = EventEncoder::new(from, message.accept_encoded);
+    Ok(Box::pin(events.map(move |event| event.map(|event| encoder.encode(event)).map_err(to_status))))
 }
 
 pub async fn fetch(
@@ -197,7 +208,7 @@ pub async fn fetch(
     let encoded = message.accept_encoded;
     let fetch = from_fetch(stream_name(&message.stream_name)?, message)?;
     let fetched = service.reads.fetch(call, &fetch).await.map_err(|error| named(error, SUBSCRIPTION_START))?;
-    Ok(to_fetched(fetched, encoded))
+    Ok(to_fetched(fetched, EventEncoder::new(fetch.from, encoded)))
 }
 
 /// The events of a watch.

@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status};
 
 use crate::call::{
     BalancerView, Begun, CoordinatorCall, CoordinatorReply, Error, Events, ExtentCall, ExtentReply, Fetch, Fetched,
-    GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads,
+    GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, Poll, PutOptions, Read, ReaderPlace, Reason, ShardLoads,
     SlotCall, SlotReply, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links, TooLong, UNKNOWN_FRAME, check_body};
@@ -203,17 +203,12 @@ impl Remote {
     }
 
     /// Reads at most `limit` records at an iterator. `reader`: the name that the reader gives itself.
-    pub async fn records(
-        &self,
-        iterator: &str,
-        limit: usize,
-        reader: &str,
-        deadline: Instant,
-    ) -> Result<Read, CallError> {
+    pub async fn records(&self, poll: Poll<'_>, deadline: Instant) -> Result<Read, CallError> {
         let message = v1::GetRecordsRequest {
-            shard_iterator: iterator.to_string(),
-            limit: u32::try_from(limit).unwrap_or(u32::MAX),
-            reader: reader.to_string(),
+            shard_iterator: poll.iterator.to_string(),
+            limit: u32::try_from(poll.records_max).unwrap_or(u32::MAX),
+            reader: poll.reader.to_string(),
+            max_bytes: poll.bytes_max,
         };
         Ok(records::from_read(self.call(message, Some(deadline), rpc!(get_records)).await?)?)
     }

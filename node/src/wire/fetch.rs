@@ -7,7 +7,7 @@ use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::limits::{GET_BYTES_MAX, GROUP_LEASES_MAX};
 use braid_stream::name::{ConsumerName, StreamName};
 
-use super::records::{SUBSCRIPTION_START, from_event, from_start, to_event, to_start};
+use super::records::{EventEncoder, SUBSCRIPTION_START, from_event, from_start, to_start};
 use super::shard_index;
 use crate::call::{Error, Fetch, Fetched, Tip, Watch};
 
@@ -19,6 +19,7 @@ pub fn to_fetch(fetch: &Fetch) -> v1::FetchRecordsRequest {
         max_bytes: fetch.bytes_max,
         reader: fetch.reader.to_string(),
         accept_encoded: true,
+        track_lag: fetch.tracks_lag,
     }
 }
 
@@ -32,12 +33,13 @@ pub fn from_fetch(stream: StreamName, message: v1::FetchRecordsRequest) -> Resul
         from: from_start(&message.starting_position.unwrap_or_default(), SUBSCRIPTION_START)?,
         bytes_max: message.max_bytes,
         reader: ConsumerName::parse(&message.reader).map_err(|error| Error::invalid("reader", error))?,
+        tracks_lag: message.track_lag,
     })
 }
 
-pub fn to_fetched(fetched: Fetched, encoded: bool) -> v1::FetchRecordsResponse {
+pub fn to_fetched(fetched: Fetched, mut encoder: EventEncoder) -> v1::FetchRecordsResponse {
     v1::FetchRecordsResponse {
-        event: Some(to_event(fetched.event, encoded)),
+        event: Some(encoder.encode(fetched.event)),
         has_more: fetched.has_more,
         throttle_ms: u32::try_from(fetched.throttle.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
         time_ms: fetched.time_ms,

@@ -189,6 +189,7 @@ pub fn to_verdict(it: Verdict) -> v1::PutRecordsResultEntry {
                 retry_after_ms: detail.retry_after_ms,
                 leader_address: detail.leader_address,
                 last_sequence_number: detail.last_sequence_number,
+                retryable: Some(detail.retryable),
                 ..v1::PutRecordsResultEntry::default()
             }
         }
@@ -212,7 +213,7 @@ pub fn from_verdict(sent: ShardId, it: v1::PutRecordsResultEntry) -> Verdict {
         _ => {
             let detail = ErrorDetail {
                 reason: it.error_code,
-                retryable: !matches!(it.error_code(), ErrorReason::InvalidArgument),
+                retryable: it.retryable.unwrap_or(it.error_code() != ErrorReason::InvalidArgument),
                 retry_after_ms: it.retry_after_ms,
                 leader_address: it.leader_address,
                 last_sequence_number: it.last_sequence_number,
@@ -309,6 +310,7 @@ fn to_stored(it: StoredRecord) -> v1::Record {
         approximate_arrival_timestamp_ms: it.arrival_ms,
         data: it.record.data,
         partition_key: it.record.partition_key.as_str().to_string(),
+        offset: Some(it.sequence_number.offset.0),
     }
 }
 
@@ -352,6 +354,7 @@ pub fn to_read(it: Read) -> v1::GetRecordsResponse {
     v1::GetRecordsResponse {
         records: it.records.iter().map(to_stored).collect(),
         gap: it.gap.map(to_gap),
+        missed: it.missed,
         next_shard_iterator: next,
         millis_behind_latest: it.behind_ms,
         child_shards: children.into_iter().map(to_child).collect(),
@@ -366,6 +369,7 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
     Ok(Read {
         records: from_all_stored(it.records)?,
         gap: it.gap.map(from_gap),
+        missed: it.missed,
         next,
         behind_ms: it.millis_behind_latest,
     })
@@ -379,21 +383,39 @@ fn from_gap(gap: v1::Gap) -> Range<Offset> {
     Offset(gap.first_offset)..Offset(gap.end_offset)
 }
 
-/// `encoded`: whether the client accepts the records in their stored encoding.
-pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
-    let (encoded, records) = if encoded {
-        (to_encoded(&it.records), Vec::new())
-    } else {
-        (None, it.records.iter().map(to_stored).collect())
-    };
-    v1::SubscribeToShardEvent {
-        encoded,
-        records,
-        gap: it.gap.map(to_gap),
-        continuation_sequence_number: it.continuation.map(|number| number.to_string()).unwrap_or_default(),
-        millis_behind_latest: it.behind_ms,
-        end_of_shard: it.ended.is_some(),
-        child_shards: it.ended.unwrap_or_default().into_iter().map(to_child).collect(),
+/// Converts the events of one subscription or fetch, and counts the records that each has passed over.
+pub struct EventEncoder {
+    /// Whether the client accepts the records in their stored encoding.
+    accepts_encoded: bool,
+    /// The offset at which the next event should begin, if that is known.
+    expected: Option<Offset>,
+}
+
+impl EventEncoder {
+    pub fn new(from: IteratorKind, accepts_encoded: bool) -> EventEncoder {
+        EventEncoder { accepts_encoded, expected: from.offset() }
+    }
+
+    pub fn encode(&mut self, event: Event) -> v1::SubscribeToShardEvent {
+        let end = event.continuation.map_or(Offset::ZERO, |last| last.offset.advance(1));
+        let expected = self.expected.replace(end).or(event.gap.as_ref().map(|gap| gap.start));
+        let passed = expected.map_or(0, |expected| end.0.saturating_sub(expected.0));
+        let missed = passed.saturating_sub(event.records.len() as u64);
+        let (encoded, records) = if self.accepts_encoded {
+            (to_encoded(&event.records), Vec::new())
+        } else {
+            (None, event.records.iter().map(to_stored).collect())
+        };
+        v1::SubscribeToShardEvent {
+            encoded,
+            records,
+            gap: event.gap.map(to_gap),
+            missed,
+            continuation_sequence_number: event.continuation.map(|number| number.to_string()).unwrap_or_default(),
+            millis_behind_latest: event.behind_ms,
+            end_of_shard: event.ended.is_some(),
+            child_shards: event.ended.unwrap_or_default().into_iter().map(to_child).collect(),
+        }
     }
 }
 
@@ -463,10 +485,32 @@ mod tests {
     #[test]
     fn a_leaders_event_has_the_same_records_in_both_forms() {
         for (encoded, runs) in [(false, 3), (true, 2)] {
-            let records = from_event(to_event(event(), encoded)).unwrap().records;
+            let message = EventEncoder::new(IteratorKind::TrimHorizon, encoded).encode(event());
+            let records = from_event(message).unwrap().records;
             assert_eq!(Vec::from_iter(records.iter()), Vec::from_iter(event().records.iter()));
             assert_eq!(records.runs().len(), runs);
         }
+    }
+
+    #[test]
+    fn each_event_counts_the_records_that_it_has_passed_over() {
+        let number = |offset| SequenceNumber { created_s: 1, shard_index: 3, offset: Offset(offset), arrival_s: 1 };
+        let records = || Event { continuation: Some(number(9)), ..event() };
+        let empty = |last| Event { records: StoredRecords::default(), continuation: Some(number(last)), ..event() };
+        for (from, missed) in [
+            (IteratorKind::TrimHorizon, 0),
+            (IteratorKind::AtTimestamp(5), 0),
+            (IteratorKind::AfterSequence(number(6)), 0),
+            (IteratorKind::AfterSequence(number(2)), 4),
+            (IteratorKind::AtSequence(number(2)), 5),
+            (IteratorKind::AfterSequence(SequenceNumber::beginning(1, 3)), 7),
+        ] {
+            let mut encoder = EventEncoder::new(from, false);
+            let counts = [records(), empty(9), empty(12)].map(|event| encoder.encode(event).missed);
+            assert_eq!(counts, [missed, 0, 3], "{from:?}");
+        }
+        let lost = Event { gap: Some(Offset(5)..Offset(7)), ..records() };
+        assert_eq!(EventEncoder::new(IteratorKind::TrimHorizon, false).encode(lost).missed, 2);
     }
 
     #[test]

@@ -300,7 +300,8 @@ fn get_rows(valid: &Valid) -> Vec<Row> {
     };
     let with = |token: IteratorToken| get(&token.encode(&valid.key), 0);
     let foreign = valid.token(0, valid.now_ms).encode(&[7; 32]);
-    let long = v1::GetRecordsRequest { shard_iterator: valid.token.clone(), limit: 0, reader: "ü".repeat(129) };
+    let long =
+        v1::GetRecordsRequest { shard_iterator: valid.token.clone(), reader: "ü".repeat(129), ..Default::default() };
     let expired = (Code::FailedPrecondition, R::IteratorExpired);
     let not_ours = &["not given out by this cluster"];
     let malformed = &["malformed", "56 of [A-Za-z0-9_-]"];

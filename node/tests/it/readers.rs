@@ -31,7 +31,7 @@ fn lag<'a>(shard: &'a v1::ShardContents, name: &str) -> &'a v1::ReaderLag {
 
 async fn read(client: &mut Client, reader: &str, limit: u32) -> usize {
     let shard_iterator = iterator(client, "s", SHARD, Kind::TrimHorizon, "", 0).await;
-    let request = v1::GetRecordsRequest { shard_iterator, limit, reader: reader.into() };
+    let request = v1::GetRecordsRequest { shard_iterator, limit, reader: reader.into(), max_bytes: 0 };
     let start = Instant::now();
     loop {
         match client.get_records(request.clone()).await {

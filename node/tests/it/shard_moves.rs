@@ -39,9 +39,14 @@ async fn iterators_subscriptions_and_lags_cross_every_border_of_an_encrypted_sha
             pushed.extend(bounded(events.message()).await.unwrap().unwrap().records);
         }
         if numbers.len() == 2 {
-            node.get_records(v1::GetRecordsRequest { shard_iterator: early.clone(), limit: 1, reader: "slow".into() })
-                .await
-                .unwrap();
+            node.get_records(v1::GetRecordsRequest {
+                shard_iterator: early.clone(),
+                limit: 1,
+                reader: "slow".into(),
+                max_bytes: 0,
+            })
+            .await
+            .unwrap();
         }
         admin.move_shards("s", SHARDS, GroupId(group)).await.unwrap();
     }

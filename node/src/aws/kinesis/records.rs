@@ -5,7 +5,7 @@
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::ShardId;
 use braid_stream::iterator::{IteratorKind, IteratorToken};
-use braid_stream::limits::{GET_RECORDS_MAX, ITERATOR_MS_MAX, PUT_BYTES_MAX_LARGE};
+use braid_stream::limits::{GET_BYTES_MAX, GET_RECORDS_MAX, ITERATOR_MS_MAX, PUT_BYTES_MAX_LARGE};
 use braid_stream::name::{PartitionKey, ProducerName};
 use braid_stream::producer::{Epoch, NUMBER_MAX};
 use braid_stream::record::Record;
@@ -22,7 +22,7 @@ use crate::aws::sigv4::PRODUCER;
 use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::validate;
 use crate::aws::wire::value::{Structure, Value, time};
-use crate::call::{Child, Error, Numbers, PutOptions, Reason, Verdict};
+use crate::call::{Child, Error, Numbers, Poll, PutOptions, Reason, Verdict};
 use crate::read::StoredRecord;
 
 /// How far an iterator's time may be ahead of the cluster's clock. Flink asks for LATEST as AT_TIMESTAMP of its own present,
@@ -171,8 +171,9 @@ impl KinesisCall<'_> {
         }
         self.end_dry_run()?;
         let subject = Subject::shard(&stream, token.shard.index);
-        let limit = input.integer("Limit").map_or(GET_RECORDS_MAX, |it| it as usize);
-        let read = service.reads.records(&self.call, &text, limit, &self.reader).await;
+        let records_max = input.integer("Limit").map_or(GET_RECORDS_MAX, |it| it as usize);
+        let poll = Poll { iterator: &text, records_max, bytes_max: GET_BYTES_MAX, reader: &self.reader };
+        let read = service.reads.records(&self.call, poll).await;
         let read = read.map_err(|error| match of_record(&error, &subject) {
             Fault { kind: FaultKind::ExpiredIterator, .. } => expired(token.issued_ms, service.cluster.now_ms()),
             fault => fault,

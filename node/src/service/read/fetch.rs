@@ -17,7 +17,7 @@ use futures_util::future::try_join_all;
 use futures_util::{Stream, StreamExt, stream};
 
 use super::{Reads, facts, to_event};
-use crate::call::{Call, Error, Fetch, Fetched, Tip, Tips, Watch};
+use crate::call::{Call, Error, Fetch, Fetched, Reader, Tip, Tips, Watch};
 use crate::read::subscribe::{Event, SIGN_OF_LIFE, SUBSCRIPTION};
 use crate::read::{Budget, ReadError, StoredRecords};
 use crate::remote::CallError;
@@ -85,6 +85,9 @@ impl Reads {
             event.gap = chunk.gap;
             event.ended = chunk.ended;
             call.unread.hold(chunk.held);
+        }
+        if fetch.tracks_lag {
+            self.positions.note(group, shard, &Reader::Client(fetch.reader.to_string()), next);
         }
         event.continuation = match event.records.last_number() {
             Some(last) => Some(last),

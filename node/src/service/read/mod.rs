@@ -16,7 +16,6 @@ use braid_env::watch;
 use braid_stream::catalog::StreamShard;
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::iterator::{IteratorKind, IteratorToken, Position};
-use braid_stream::limits::GET_BYTES_MAX;
 use braid_stream::name::StreamName;
 use tokio::sync::Semaphore;
 
@@ -26,7 +25,7 @@ use super::checks::{CallKind, Checks};
 use super::cluster::{Cluster, Effect, Leader, Subject};
 use super::group_readers::GroupReaders;
 use super::stats::Positions;
-use crate::call::{Begun, Call, Child, Error, Event, Read, Reader};
+use crate::call::{Begun, Call, Child, Error, Event, Poll, Read, Reader};
 use crate::config::NodeConfig;
 use crate::memory::Memory;
 use crate::read::subscribe::{Event as ReadEvent, Interrupted};
@@ -98,16 +97,18 @@ impl Reads {
             let position = self.begin(&reader, subject.shard, from).await?;
             let before = reader.number_before(subject.shard, position).await;
             let before = before.map_err(|error| self.readers.read_failed(group, &error))?;
-            Ok(Begun { iterator: self.token(subject.shard, position)?, before })
+            // An iterator before the trim point lets its first read count the records that it has missed.
+            let start = from.offset().map_or(position, |requested| requested.min(position));
+            Ok(Begun { iterator: self.token(subject.shard, start)?, before })
         };
         let there =
             |leader: Leader| async move { leader.remote.iterator(stream, subject.shard, from, call.deadline).await };
         self.at_home(call, subject, here, there).await
     }
 
-    /// Reads at most `limit` records at an iterator. `reader`: the name that the reader gives itself.
-    pub async fn records(&self, call: &Call, iterator: &str, limit: usize, reader: &str) -> Result<Read, Error> {
-        let token = IteratorToken::open(iterator, &self.cluster.token_key()?.0)?;
+    /// Reads records at an iterator.
+    pub async fn records(&self, call: &Call, poll: Poll<'_>) -> Result<Read, Error> {
+        let token = IteratorToken::open(poll.iterator, &self.cluster.token_key()?.0)?;
         let routes = match self.cluster.router.stream_with(token.shard).await {
             Ok(routes) => routes,
             Err(error) => return Err(self.cluster.no_subject(error)),
@@ -120,10 +121,10 @@ impl Reads {
         let here = |group| async move {
             // By the leader's clock, which also stamped the iterator.
             token.check_age(self.cluster.now_ms())?;
-            self.records_here(call, subject, group, token.position, limit, reader).await
+            self.records_here(call, subject, group, token.position, poll).await
         };
         let there = |leader: Leader| async move {
-            let read = leader.remote.records(iterator, limit, reader, call.deadline).await?;
+            let read = leader.remote.records(poll, call.deadline).await?;
             call.hold(&self.memory, read.records.cost()).map_err(CallError::Refused)?;
             Ok(read)
         };
@@ -156,8 +157,7 @@ impl Reads {
         subject: &Subject,
         group: GroupId,
         position: Position,
-        limit: usize,
-        who: &str,
+        poll: Poll<'_>,
     ) -> Result<Read, Error> {
         let reader = self.readers.reader(group)?;
         let failed = |error: ReadError| self.readers.read_failed(group, &error);
@@ -180,7 +180,7 @@ impl Reads {
                 reader.position(subject.shard, IteratorKind::AtTimestamp(ms)).await.map_err(failed)?
             }
         };
-        let budget = Budget::of(limit, GET_BYTES_MAX, &self.memory.answers).within(call.deadline);
+        let budget = Budget::of(poll.records_max, poll.bytes_max, &self.memory.answers).within(call.deadline);
         let chunk = reader.read(subject.shard, from, budget).await.map_err(failed)?;
         // The end of a closed shard must name its children. Until this node knows them, the reader gets another
         // iterator and asks again.
@@ -194,13 +194,14 @@ impl Reads {
         let behind_ms = chunk.behind_ms(self.cluster.now_ms());
         let count = chunk.records.len() as u64;
         self.throttle.read_done(&reader.group, subject.shard, count, chunk.records.size());
-        self.positions.note(group, subject.shard, &Reader::Client(who.to_string()), chunk.next);
+        self.positions.note(group, subject.shard, &Reader::Client(poll.reader.to_string()), chunk.next);
         let next = match children {
             Some(children) => Err(children),
             None => Ok(self.token(subject.shard, chunk.next)?),
         };
         call.unread.hold(chunk.held);
-        Ok(Read { records: chunk.records, gap: chunk.gap, next, behind_ms })
+        let missed = chunk.next.0.saturating_sub(from.0 + count);
+        Ok(Read { records: chunk.records, gap: chunk.gap, missed, next, behind_ms })
     }
 
     /// The offset at which `kind` begins, at some moment after the call came in.
