@@ -78,9 +78,9 @@ def test_an_import_does_not_skip_what_plain_puts_have_numbered(stream):
 
 
 def test_an_import_stops_at_a_failed_record_and_resumes(new_stream):
-    stream = new_stream(1, braid.Limits(write_records_per_s=10))
+    stream = new_stream(1, braid.Limits(write_records_per_s=1))
     with pytest.raises(braid.DeliveryError):
-        stream.import_records(records(range(3000)), producer="import", delivery_timeout=1)
+        stream.import_records(records(range(3000)), producer="import", delivery_timeout=0.8)
     stream.update(limits=braid.Limits(write_records_per_s=100_000))
     stream.import_records(records(range(3000)), producer="import")
     assert stored(stream) == list(range(3000))

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 from braid._errors import BraidError
 from braid._ranges import ShardRange, read_range
+from braid._records import Record
 from braid._tasks import map_concurrently
 from braid._transport import Transport
-from braid.v1 import braid_pb2 as v1
 
 try:
     import pyarrow as pa
@@ -27,13 +27,13 @@ SCHEMA = pa.schema(
 )
 
 
-def record_batch(shard_id: str, records: Sequence[v1.Record]) -> pa.RecordBatch:
+def record_batch(shard_id: str, records: Sequence[Record]) -> pa.RecordBatch:
     columns = [
         [record.partition_key for record in records],
         [record.data for record in records],
         [shard_id] * len(records),
         [record.sequence_number for record in records],
-        [record.approximate_arrival_timestamp_ms * 1000 for record in records],
+        [record.arrival_ms * 1000 for record in records],
     ]
     return pa.record_batch(columns, schema=SCHEMA)
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import abc
+import asyncio
 import atexit
+import contextlib
 import functools
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -10,16 +13,18 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from braid import _exit, _portal
+from braid import _exit, _fork, _portal
 from braid._client import AsyncClient
-from braid._consumer import Consumer
-from braid._delivery import Delivery
+from braid._consumer import Consumer, Offer, poll_deadline
+from braid._delivery import Data, Delivery, Entry
 from braid._errors import BraidError
 from braid._group import AsyncGroupConsumer
 from braid._handle import Handle
 from braid._import import Import, ImportSummary
-from braid._producer import AsyncProducer, Data, Entry, ProducerOptions
+from braid._options import check_callback, check_wait
+from braid._producer import AsyncProducer, ProducerOptions, apply_put_options
 from braid._reader import AsyncReader
+from braid._rebalancing import Notice
 from braid._records import Batch
 from braid._settings import File
 from braid._stream import AsyncStream
@@ -34,6 +39,7 @@ Inner_co = TypeVar("Inner_co", covariant=True)
 Target = TypeVar("Target")
 Result = TypeVar("Result")
 Wrapped = TypeVar("Wrapped")
+Opened = TypeVar("Opened", bound=Handle)
 InnerHandle_co = TypeVar("InnerHandle_co", bound=Handle, covariant=True)
 InnerConsumer_co = TypeVar("InnerConsumer_co", bound=Consumer, covariant=True)
 
@@ -46,33 +52,41 @@ class _Wrapper(Generic[Inner_co]):
 def _blocking(
     method: Callable[Concatenate[Target, Arguments], Awaitable[Result]],
 ) -> Callable[Concatenate[_Wrapper[Target], Arguments], Result]:
-    return _opening(method, lambda result: result)
-
-
-def _opening(
-    method: Callable[Concatenate[Target, Arguments], Awaitable[Result]], wrap: Callable[[Result], Wrapped]
-) -> Callable[Concatenate[_Wrapper[Target], Arguments], Wrapped]:
     @functools.wraps(method)
-    def wrapper(self: _Wrapper[Target], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Wrapped:
-        _portal.check_not_forked()
-        return wrap(_portal.run(method(self._inner, *args, **kwargs)))
+    def wrapper(self: _Wrapper[Target], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
+        return _portal.run(method(self._inner, *args, **kwargs))
 
     return wrapper
 
 
-class _Handle(_Wrapper[InnerHandle_co]):
+def _opening(
+    method: Callable[Concatenate[Target, Arguments], Awaitable[Opened]], wrap: Callable[[Opened], Wrapped]
+) -> Callable[Concatenate[_Wrapper[Target], Arguments], Wrapped]:
+    @functools.wraps(method)
+    def wrapper(self: _Wrapper[Target], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Wrapped:
+        for option in ("on_assign", "on_revoke"):
+            check_callback(option, kwargs.get(option), may_be_async=False)
+
+        async def open_handle() -> Opened:
+            return await method(self._inner, *args, **kwargs)
+
+        # A member that an interrupted caller never gets would keep its shards.
+        return wrap(_portal.run(open_handle(), undo=lambda handle: asyncio.ensure_future(handle.close())))
+
+    return wrapper
+
+
+class _Handle(_Wrapper[InnerHandle_co], abc.ABC):
     def __init__(self, inner: InnerHandle_co) -> None:
         super().__init__(inner)
         atexit.register(self._close_at_exit)
 
-    def close(self) -> None:
-        """Finishes pending work and stops the background tasks. Any thread may call it."""
-        atexit.unregister(self._close_at_exit)
-        _portal.run(self._inner.close())
+    @abc.abstractmethod
+    def close(self) -> None: ...
 
     def _close_at_exit(self) -> None:
-        if not _portal.is_forked:
-            _exit.run(lambda: _portal.run(self._inner.close()))
+        if not _fork.is_broken and self._inner in self._inner._transport.handles:
+            _exit.run(self.close)
 
     def __enter__(self) -> Self:
         return self
@@ -82,20 +96,60 @@ class _Handle(_Wrapper[InnerHandle_co]):
 
 
 class Producer(_Handle[AsyncProducer]):
-    """Writes records in batches. Closing it flushes them. Threads may share it."""
+    """Writes records in batches. Closing it flushes them. Threads and signal handlers may share it."""
 
-    def put(self, partition_key: str, data: Data) -> Delivery:
+    def put(
+        self,
+        partition_key: str,
+        data: Data,
+        *,
+        on_delivery: Callable[[Delivery], object] | None = None,
+        timeout: float | None = None,
+    ) -> Delivery:
         """Queues a record, and blocks only while the buffer is full. A str is stored as UTF-8.
 
         Call `result` on the return value for this record's outcome, or `flush` for that of all records.
+
+        Args:
+            on_delivery: Gets the record's `Delivery` when that is done. It runs in Braid's thread, and must not block.
+
+        Raises:
+            TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
-        return self._enqueue(Entry(partition_key, data, self._inner.max_record_bytes))
+        inner = self._inner
+        entry = Entry(partition_key, data, inner.max_record_bytes, inner._loop)
+        if on_delivery is not None or timeout is not None:
+            apply_put_options(entry, on_delivery, timeout)
+        if not inner._inbox.offer(entry):
+            self._enqueue(entry, timeout)
+        return entry
 
-    flush = _blocking(AsyncProducer.flush)
+    def flush(self, timeout: float | None = None) -> None:
+        """Waits until all records put so far have an outcome.
 
-    def _enqueue(self, entry: Entry) -> Delivery:
-        _portal.check_not_forked()
-        return self._inner._offer(entry) or _portal.run(self._inner._enqueue(entry))
+        Raises:
+            DeliveryError: Some records have failed since the last flush.
+            TimeoutError: Some records are still on their way after `timeout` seconds.
+        """
+        check_wait("timeout", timeout)
+        _portal.run(self._inner._settle(timeout), timeout)
+        self._inner._raise_failures()
+
+    def close(self, timeout: float | None = None) -> None:
+        """Flushes and stops. Records without an outcome after `timeout` seconds fail. Any thread may call it.
+
+        Raises:
+            DeliveryError: Some records have failed since the last flush.
+        """
+        check_wait("timeout", timeout)
+        _portal.run(self._inner._shut_down(timeout), timeout)
+        atexit.unregister(self._close_at_exit)
+        self._inner._raise_failures()
+
+    def _enqueue(self, entry: Entry, timeout: float | None = None) -> None:
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while not self._inner._inbox.offer(entry):
+            _portal.run(self._inner._wait_for_room(entry, deadline), _time_until(deadline))
 
 
 class _Consumer(_Handle[InnerConsumer_co]):
@@ -105,15 +159,39 @@ class _Consumer(_Handle[InnerConsumer_co]):
         The consumer outlasts any outage. It raises only errors that no retry can fix, such as a deleted stream.
         A call that is interrupted consumes no batch.
         """
-        _portal.check_not_forked()
-        deadline = None if timeout is None else time.monotonic() + timeout
-        while offer := _portal.run(self._inner._next_offer(deadline)):
-            if offer.claim():
-                return offer.batch
+        deadline = poll_deadline(timeout)
+        while step := self._next_step(deadline):
+            if isinstance(step, Notice):
+                step.run()
+            elif step.claim():
+                return step.batch
         return None
+
+    def close(self) -> None:
+        """Finishes pending work and stops the background tasks. Any thread may call it."""
+        try:
+            _run_last_notice(self._inner)
+        finally:
+            _portal.run(self._inner._close())
+            atexit.unregister(self._close_at_exit)
+
+    def _next_step(self, deadline: float | None) -> Offer | Notice | None:
+        try:
+            return _portal.run(self._inner._next_step(deadline), _time_until(deadline))
+        except TimeoutError:
+            return None
 
     def __iter__(self) -> Iterator[Batch]:
         return iter(self.poll, None)
+
+
+def _run_last_notice(consumer: Consumer) -> None:
+    if notice := _portal.run(consumer._last_notice()):
+        notice.run()
+
+
+def _time_until(deadline: float | None) -> float | None:
+    return None if deadline is None else deadline - time.monotonic()
 
 
 class Reader(_Consumer[AsyncReader]):
@@ -159,14 +237,13 @@ class Stream(_Wrapper[AsyncStream]):
         delivery_timeout: float = ProducerOptions.delivery_timeout,
     ) -> ImportSummary:
         """Stores each (partition key, data) pair once, across restarts: see `AsyncStream.import_records`."""
-        _portal.check_not_forked()
         cluster = _portal.run(self._inner._cluster_id())
         # The caller's thread reads the input, which may block, or belong to that thread as a database cursor does.
         try:
             with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._inner._session, input_number)
                 for partition_key, data in records:
-                    for entry in resumed.push(Entry(partition_key, data, writer._inner.max_record_bytes)):
+                    for entry in resumed.push(writer._inner._entry(partition_key, data)):
                         writer._enqueue(entry)
                 summary = resumed.finish()
         except BraidError:
@@ -220,7 +297,14 @@ class Client(_Wrapper[AsyncClient]):
         return _portal.run(self._inner.call(request, response, idempotent=idempotent))
 
     streams = _blocking(AsyncClient.streams)
-    close = _blocking(AsyncClient.close)
+
+    def close(self) -> None:
+        """Closes the client's producers and consumers, then its connections."""
+        with contextlib.ExitStack() as steps:
+            steps.callback(lambda: _portal.run(self._inner.close()))
+            for handle in list(self._inner._transport.handles):
+                if isinstance(handle, Consumer):
+                    steps.callback(_run_last_notice, handle)
 
     def __enter__(self) -> Self:
         return self

@@ -9,21 +9,30 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from braid._errors import NotFoundError
 from braid._handle import Handle
-from braid._records import Batch, Record
-from braid._shard_reader import Chunk, ShardReader
+from braid._log import log
+from braid._rebalancing import Notice
+from braid._records import Batch
+from braid._shard_reader import FETCH_BYTES_MAX, Chunk, ShardReader
 from braid._tasks import cancel, wait_for_event
-from braid._transport import Transport, log
+from braid._tips import Tips
+from braid._transport import Transport
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+# A consumer holds one response for each shard. With many shards, they share this much, down to the minimum.
+_READ_AHEAD_BYTES = 64 << 20
+_FETCH_BYTES_MIN = 64 << 10
 
 
 @dataclass(frozen=True)
@@ -35,6 +44,10 @@ class Offer:
     end_of_shard: bool
     taken: asyncio.Event = field(default_factory=asyncio.Event)
     _ticket: list[None] = field(default_factory=lambda: [None])
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.batch.records and not self.batch.missed
 
     @property
     def is_claimed(self) -> bool:
@@ -63,6 +76,11 @@ class Consumer(Handle):
         self._current: Offer | None = None
         self._changed = asyncio.Event()
         self._error: Exception | None = None
+        self._tips = Tips(transport, stream)
+        self._waiting_polls = 0
+        self._polled_at = time.monotonic()
+        self._closed = False
+        self._closing = asyncio.Lock()
 
     async def poll(self, timeout: float | None = None) -> Batch | None:
         """Returns the next batch, or None after `timeout` seconds or once the consumer is closed.
@@ -70,29 +88,59 @@ class Consumer(Handle):
         The consumer outlasts any outage. It raises only errors that no retry can fix, such as a deleted stream.
         A call that is interrupted or cancelled consumes no batch.
         """
-        deadline = None if timeout is None else time.monotonic() + timeout
-        while offer := await self._next_offer(deadline):
-            if offer.claim():
-                return offer.batch
+        deadline = poll_deadline(timeout)
+        while step := await self._next_step(deadline):
+            if isinstance(step, Notice):
+                await step.run_async()
+            elif step.claim():
+                return step.batch
         return None
 
-    async def _next_offer(self, deadline: float | None) -> Offer | None:
+    async def close(self) -> None:
+        """Finishes pending work and stops the background tasks. A second call only waits for the first."""
+        try:
+            if notice := await self._last_notice():
+                await notice.run_async()
+        finally:
+            await self._close()
+
+    async def _close(self) -> None:
+        async with self._closing:
+            self._closed = True
+            await self._shut_down()
+            self._transport.handles.discard(self)
+
+    async def _next_step(self, deadline: float | None) -> Offer | Notice | None:
         """Finishes the previous batch, and waits for one to claim. Concurrent callers get the same one."""
+        self._on_poll()
         if not self._closed and self._error is None:
             self._finish_claimed()
-        while not self._closed:
-            if self._error is not None:
-                raise self._error
-            if self._may_deliver() and (offer := self._current or self._select()):
-                if offer.batch.records or offer.batch.missed:
-                    return offer
-                offer.claim()
-                self._finish_claimed()
-                continue
-            self._changed.clear()
-            if not await wait_for_event(self._changed, None if deadline is None else deadline - time.monotonic()):
-                break
+        self._waiting_polls += 1
+        try:
+            while not self._closed:
+                if self._error is not None:
+                    raise self._error
+                if step := self._next_notice() or self._next_offer():
+                    return step
+                self._changed.clear()
+                if not await wait_for_event(self._changed, None if deadline is None else deadline - time.monotonic()):
+                    break
+            return None
+        finally:
+            self._waiting_polls -= 1
+            self._polled_at = time.monotonic()
+
+    def _next_offer(self) -> Offer | None:
+        while self._may_deliver() and (offer := self._current or self._select()):
+            if not offer.is_empty:
+                return offer
+            offer.claim()
+            self._finish_claimed()
         return None
+
+    def _since_poll(self) -> float:
+        """Seconds since the application last asked for a batch; 0 while it waits for one."""
+        return 0 if self._waiting_polls else time.monotonic() - self._polled_at
 
     def __aiter__(self) -> Self:
         return self
@@ -125,6 +173,20 @@ class Consumer(Handle):
     def _may_deliver(self) -> bool:
         return True
 
+    def _on_poll(self) -> None:
+        """The application asks for a batch."""
+
+    def _next_notice(self) -> Notice | None:
+        """A callback that has to run before the next batch."""
+        return None
+
+    async def _last_notice(self) -> Notice | None:
+        """A callback that has to run before the consumer closes."""
+        return None
+
+    def _on_first_read(self, reader: ShardReader) -> None:
+        """The reader knows its `start_offset` now."""
+
     def _on_selected(self, offer: Offer) -> None:
         """This batch becomes the current one."""
 
@@ -135,7 +197,8 @@ class Consumer(Handle):
         """A shard's last batch is about to be offered. A forgotten shard names no children."""
 
     def _start(self, reader: ShardReader) -> None:
-        self._tasks[reader.shard_id] = asyncio.create_task(self._read(reader))
+        task = self._tasks[reader.shard_id] = asyncio.create_task(self._read(reader))
+        task.add_done_callback(lambda _: reader.close())
 
     def _stop(self, shard_id: str) -> None:
         self._offers.pop(shard_id, None)
@@ -152,28 +215,31 @@ class Consumer(Handle):
     async def _shut_down(self) -> None:
         self._changed.set()
         await cancel(self._tasks.values())
+        await self._tips.close()
 
     async def _read(self, reader: ShardReader) -> None:
         try:
-            while not (chunk := await self._next_chunk(reader)).end_of_shard:
-                if chunk.records or chunk.missed:
+            chunk = await self._next_chunk(reader)
+            self._on_first_read(reader)
+            while not chunk.end_of_shard:
+                if chunk.count or chunk.missed:
                     await self._offer(reader.shard_id, chunk)
+                chunk = await self._next_chunk(reader)
             await self._on_end(chunk.children)
             await self._offer(reader.shard_id, chunk)
         except Exception as error:  # noqa: BLE001 - `poll` raises it
             self._fail(error)
-        finally:
-            await reader.close()
 
     async def _next_chunk(self, reader: ShardReader) -> Chunk:
         shard = f"{reader.shard_id} of {self._stream}"
+        share = _READ_AHEAD_BYTES // max(len(self._tasks), 1)
         try:
-            chunk = await reader.read()
+            chunk = await reader.read(min(max(share, _FETCH_BYTES_MIN), FETCH_BYTES_MAX))
         except NotFoundError as error:
             if error.reason != "SHARD_FORGOTTEN":
                 raise
             log.warning("retention removed %s before it was read to its end", shard)
-            return Chunk(records=(), position="", missed=0, has_lost=False, behind_ms=0, end_of_shard=True, children=())
+            return Chunk(end_of_shard=True)
         if chunk.missed:
             log.warning("retention or a lost object removed %d unread records from %s", chunk.missed, shard)
         if chunk.end_of_shard and not chunk.children:
@@ -182,20 +248,18 @@ class Consumer(Handle):
 
     async def _offer(self, shard_id: str, chunk: Chunk) -> None:
         size, behind = self._max_batch_records, timedelta(milliseconds=chunk.behind_ms)
-        for first in range(0, len(chunk.records) or 1, size):
-            records = [
-                Record(
-                    record.partition_key,
-                    record.data,
-                    shard_id,
-                    record.sequence_number,
-                    record.approximate_arrival_timestamp_ms,
-                )
-                for record in chunk.records[first : first + size]
-            ]
-            batch = Batch(shard_id, records, chunk.missed if first == 0 else 0, behind)
+        for first in range(0, chunk.count or 1, size):
+            records = list(islice(chunk.records, size))
             position = records[-1].sequence_number if records else chunk.position
-            offer = Offer(batch, position, chunk.end_of_shard and first + size >= len(chunk.records))
+            batch = Batch(shard_id, records, chunk.missed if first == 0 else 0, behind, position)
+            offer = Offer(batch, position, chunk.end_of_shard and first + size >= chunk.count)
             self._offers[shard_id] = offer
             self._changed.set()
             await offer.taken.wait()
+
+
+def poll_deadline(timeout: float | None) -> float | None:
+    """A negative timeout is over: callers compute it from their own deadline."""
+    if timeout is not None and math.isnan(timeout):
+        raise ValueError("timeout must be None or a number of seconds, not nan")
+    return None if timeout is None else time.monotonic() + timeout

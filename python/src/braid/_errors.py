@@ -84,7 +84,7 @@ _CLASSES: dict[str | None, type[BraidError]] = {
     for reason in reasons.split()
 }
 
-# A record's result has no `retryable` field. A record that is refused for one of these reasons may be accepted later.
+# For nodes before version 0.3.0, whose results lack `retryable`: the refusals that may pass.
 _TRANSIENT = {
     "THROTTLED",
     "OVERLOADED",
@@ -144,10 +144,12 @@ def record_error(result: v1.PutRecordsResultEntry) -> BraidError | None:
     if result.outcome == v1.OUTCOME_APPENDED:
         return None
     reason = _reason_name(result.error_code)
-    if result.outcome != v1.OUTCOME_REFUSED:
-        return OutcomeUnknownError(result.error_message, reason=reason, retryable=reason != "NUMBER_PASSED")
-    kind, retry_after = _CLASSES.get(reason, BraidError), result.retry_after_ms / 1000
-    return kind(result.error_message, reason=reason, retryable=reason in _TRANSIENT, retry_after=retry_after)
+    is_refused = result.outcome == v1.OUTCOME_REFUSED
+    retryable = result.retryable
+    if not result.HasField("retryable"):
+        retryable = reason in _TRANSIENT if is_refused else reason != "NUMBER_PASSED"
+    kind = _CLASSES.get(reason, BraidError) if is_refused else OutcomeUnknownError
+    return kind(result.error_message, reason=reason, retryable=retryable, retry_after=result.retry_after_ms / 1000)
 
 
 def after_unknown_outcome(error: BraidError) -> OutcomeUnknownError:

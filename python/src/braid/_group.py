@@ -1,70 +1,101 @@
 """A member of a consumer group: reads the shards that the cluster assigns to it, and reports its progress.
 
 Invariants:
-- A batch counts as processed when the application commits it or asks for the next one, never before.
+- A batch counts as processed when the application commits it or, with `auto_commit`, asks for the next one.
 - After a session without an answered heartbeat, the member returns nothing: others may have its shards.
-- A shard is released only while none of its records is with the application.
+- A shard is released only while none of its records is with the application, or after `on_revoke`.
+- A member that cannot go on, or is not polled in time, holds no shards.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import time
 from dataclasses import dataclass
 
 from braid._consumer import Consumer, Offer
-from braid._errors import BraidError, FencedError, NotFoundError, OutcomeUnknownError
+from braid._errors import BraidError, FencedError, OutcomeUnknownError
+from braid._leases import Lease, Mark
+from braid._log import log
+from braid._options import check_callback, check_timeout
+from braid._rebalancing import Notice, Rebalancing, ShardCallback
+from braid._records import Batch
+from braid._sequence import same_shard
 from braid._shard_reader import ShardReader
-from braid._tasks import cancel, wait_for_event
-from braid._transport import Effect, Transport, backoff, log
+from braid._tasks import cancel, wait_for, wait_for_event
+from braid._transport import Effect, Transport, backoff
 from braid.v1 import braid_pb2 as v1
 
 
-@dataclass
-class _Lease:
-    epoch: int
-    processed: str = ""
-    finished: bool = False
-    reported: tuple[str, bool] = ("", False)
-    release_wanted: bool = False
+@dataclass(frozen=True)
+class GroupOptions:
+    """See `AsyncStream.group`."""
 
-    @property
-    def has_progress(self) -> bool:
-        return (self.processed, self.finished) != self.reported
+    auto_commit: bool = True
+    max_poll_interval: float | None = None
+    on_assign: ShardCallback | None = None
+    on_revoke: ShardCallback | None = None
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.auto_commit, bool):
+            raise TypeError(f"auto_commit must be True or False, not {self.auto_commit!r}")
+        if self.max_poll_interval is not None:
+            check_timeout("max_poll_interval", self.max_poll_interval)
+        check_callback("on_assign", self.on_assign, may_be_async=True)
+        check_callback("on_revoke", self.on_revoke, may_be_async=True)
 
 
 class AsyncGroupConsumer(Consumer):
     """A member of a consumer group. Each record comes at least once, and each partition key's records in order.
 
-    Asking for a batch marks the previous one as processed, and the next heartbeat commits it. Closing the member
-    commits what is processed, and hands its shards to the others.
+    With `auto_commit`, asking for a batch marks the previous one as processed, and the next heartbeat commits it.
+    Closing the member commits what is processed, and hands its shards to the others.
     """
 
-    def __init__(self, transport: Transport, join: v1.ConsumerGroupHeartbeatRequest, max_batch_records: int) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        join: v1.ConsumerGroupHeartbeatRequest,
+        max_batch_records: int,
+        options: GroupOptions,
+    ) -> None:
         super().__init__(transport, join.stream_name, max_batch_records)
         self.member = join.member
         self._template = join
+        self._options = options
         self._session = join.session_ms / 1000
-        self._leases: dict[str, _Lease] = {}
+        self._leases: dict[str, Lease] = {}
+        # The newest lease that has ended, by shard.
+        self._ended: dict[str, Lease] = {}
         # The lease under which the last selected batch was read.
-        self._current_lease: _Lease | None = None
+        self._current_lease: Lease | None = None
+        # Without `auto_commit`: the leases, even lost ones, that the next `commit()` is for.
+        self._uncommitted: set[Lease] = set()
+        self._rebalancing = Rebalancing(options.on_assign, options.on_revoke)
         self._last_heard = -math.inf
+        self._has_left = False
         self._sending = asyncio.Lock()
         self._urgent = asyncio.Event()
         self._heartbeats: list[asyncio.Task[None]] = []
 
     @classmethod
     async def join(
-        cls, transport: Transport, request: v1.ConsumerGroupHeartbeatRequest, max_batch_records: int
+        cls,
+        transport: Transport,
+        request: v1.ConsumerGroupHeartbeatRequest,
+        max_batch_records: int,
+        options: GroupOptions | None = None,
     ) -> AsyncGroupConsumer:
         """Returns when the cluster has admitted the member. Applications call `AsyncStream.group`."""
-        member = cls(transport, request, max_batch_records)
+        member = cls(transport, request, max_batch_records, options or GroupOptions())
         try:
-            interval = await member._send_heartbeat(transport.settings.timeout)
+            interval = await member._exchange(transport.settings.timeout)
         except BaseException:
             transport.handles.discard(member)
             raise
+        member._polled_at = time.monotonic()
         member._heartbeats.append(asyncio.create_task(member._keep_alive(interval)))
         return member
 
@@ -72,120 +103,236 @@ class AsyncGroupConsumer(Consumer):
         """The ids of the shards that the member holds."""
         return sorted(self._leases)
 
-    async def commit(self) -> None:
-        """Marks the last batch as processed, and waits until the cluster has stored the member's progress.
+    async def commit(self, batch: Batch | None = None) -> None:
+        """Commits all batches that `poll` has returned, or those of `batch`'s shard up to and including it.
+
+        It returns when the cluster has stored the member's progress.
 
         Raises:
-            FencedError: The member has lost the batch's shard, so another member may process the batch again.
+            FencedError: The member has lost a shard of these batches, so another member may process them again. The
+                other shards are committed.
         """
+        if batch is not None and not isinstance(batch, Batch):
+            raise TypeError(f"commit takes a Batch that poll has returned, not {type(batch).__name__}")
         if self._closed:
             raise RuntimeError("the member has left its group")
         if self._error is not None:
             raise self._error
+        timeout = self._transport.settings.timeout
+        try:
+            await wait_for(self._commit(batch, timeout), timeout)
+        except asyncio.TimeoutError:
+            raise OutcomeUnknownError(f"no node has confirmed the commit within {timeout:g} s") from None
+
+    async def _commit(self, batch: Batch | None, timeout: float) -> None:
         # Under the lock: a background heartbeat would release the shard, which looks the same as losing it.
         async with self._sending:
-            lease = self._current_lease
-            offer = self._finish_claimed()
-            held = self._leases
-            await self._exchange(self._transport.settings.timeout, may_release=False)
-        if offer is not None and lease is not None:
-            shard_id = offer.batch.shard_id
-            if (held if lease.finished else self._leases).get(shard_id) is not lease:
-                raise FencedError(f"{self.member} no longer holds {shard_id}", reason="LEASE_LOST")
+            wanted = self._marks_of_all() if batch is None else self._mark_of(batch)
+            for lease, mark in wanted.items():
+                lease.processed = max(lease.processed, mark)
+            if not self._has_left:
+                await self._exchange(timeout)
+            if batch is None:
+                self._uncommitted -= wanted.keys()
+        if any(lease.release_wanted for lease in wanted):
+            self._urgent.set()
+        if lost := sorted(lease.shard_id for lease, mark in wanted.items() if lease.committed < mark):
+            raise self._fenced(", ".join(lost))
+
+    def _marks_of_all(self) -> dict[Lease, Mark]:
+        current = self._current_lease if self._finish_claimed() else None
+        return {lease: lease.returned for lease in (*self._uncommitted, current) if lease is not None}
+
+    def _mark_of(self, batch: Batch) -> dict[Lease, Mark]:
+        if not self._options.auto_commit or (self._current is not None and self._current.batch == batch):
+            self._finish_claimed()
+        mark = Mark.after(batch._position)
+        for lease in filter(None, (self._leases.get(batch.shard_id), self._ended.get(batch.shard_id))):
+            if lease.returned.position and mark.position and not same_shard(lease.returned.position, mark.position):
+                raise ValueError(f"the batch is not from stream {self._stream}")
+            if mark.next_offset <= lease.returned.next_offset:
+                return {lease: lease.covering(mark)}
+        raise self._fenced(batch.shard_id)
+
+    def _fenced(self, shard_ids: str) -> FencedError:
+        return FencedError(f"{self.member} no longer holds {shard_ids}", reason="LEASE_LOST")
 
     def _on_processed(self, offer: Offer) -> None:
         lease = self._current_lease
         assert lease is not None
-        lease.processed, lease.finished = offer.position or lease.processed, offer.end_of_shard
-        if lease.finished or lease.release_wanted:
+        needs_no_commit = offer.is_empty and lease.processed == lease.returned
+        lease.on_returned(offer.position, end_of_shard=offer.end_of_shard)
+        if self._options.auto_commit or needs_no_commit:
+            lease.processed = lease.returned
+        else:
+            self._uncommitted.add(lease)
+        if lease.processed.is_finished or lease.release_wanted:
+            self._urgent.set()
+
+    def _on_selected(self, offer: Offer) -> None:
+        self._current_lease = self._leases[offer.batch.shard_id]
+
+    def _on_first_read(self, reader: ShardReader) -> None:
+        lease = self._leases[reader.shard_id]
+        if not lease.is_start_known:
+            lease.start_offset = reader.start_offset
+            self._urgent.set()
+
+    def _on_poll(self) -> None:
+        if self._rebalancing.is_in_callback:
+            raise RuntimeError("poll was called while on_assign or on_revoke was running")
+        if self._has_left:
             self._urgent.set()
 
     def _may_deliver(self) -> bool:
         return time.monotonic() - self._last_heard < self._session
 
-    def _on_selected(self, offer: Offer) -> None:
-        self._current_lease = self._leases[offer.batch.shard_id]
+    def _next_notice(self) -> Notice | None:
+        self._finish_notice()
+        return self._rebalancing.next_notice(self._leases)
+
+    async def _last_notice(self) -> Notice | None:
+        self._finish_notice()
+        return None if self._closed else self._rebalancing.last_notice()
+
+    def _finish_notice(self) -> None:
+        for lease in self._rebalancing.finish_notice():
+            lease.is_revoked = True
+            self._uncommitted.discard(lease)
+            self._urgent.set()
+
+    def _fail(self, error: Exception) -> None:
+        super()._fail(error)
+        self._urgent.set()
 
     async def _shut_down(self) -> None:
         await cancel(self._heartbeats)
         await super()._shut_down()
-        if isinstance(self._error, (FencedError, NotFoundError)):
-            return
-        try:
-            await self._send_heartbeat(self._session)
-        except BraidError as error:
-            if any(lease.has_progress for lease in self._leases.values()):
-                raise
-            log.warning("%s could not leave its group, so its shards wait for its session: %s", self.member, error)
+        has_progress = any(lease.has_progress for lease in self._leases.values())
+        error = await self._leave()
+        if error is not None and has_progress and self._error is None:
+            raise error
 
     async def _keep_alive(self, interval: float) -> None:
         attempt = 0
-        while True:
-            await wait_for_event(self._urgent, interval)
+        while self._error is None:
+            await wait_for_event(self._urgent, None if self._has_left else min(interval, self._time_to_poll()))
             self._urgent.clear()
+            if self._error is not None:
+                break
+            if self._time_to_poll() <= 0 and not self._has_left:
+                log.warning("%s leaves its group until its next poll: max_poll_interval has passed", self.member)
+                await self._leave()
+            if self._has_left and self._time_to_poll() <= 0:
+                continue
             try:
-                interval, attempt = await self._send_heartbeat(self._session / 2), 0
+                async with self._sending:
+                    self._has_left = False
+                    interval = await self._exchange(self._session / 2, may_release=True)
+                attempt = 0
             except BraidError as error:
-                # A policy may be fixed within the session. After that, the member has lost its shards anyway.
-                may_be_fixed = error.reason == "PERMISSION_DENIED" and self._may_deliver()
-                if not (error.retryable or may_be_fixed or isinstance(error, OutcomeUnknownError)):
-                    return self._fail(error)
-                log.warning("a heartbeat of %s failed, and is retried: %s", self.member, error)
                 attempt += 1
                 interval = backoff(attempt, error.retry_after)
+                self._on_failed_heartbeat(error)
+        await self._leave()
 
-    async def _send_heartbeat(self, timeout: float) -> float:
+    def _on_failed_heartbeat(self, error: BraidError) -> None:
+        # A policy may be fixed within the session. After that, the member has lost its shards anyway.
+        may_be_fixed = error.reason == "PERMISSION_DENIED" and self._may_deliver()
+        if error.retryable or may_be_fixed or isinstance(error, OutcomeUnknownError):
+            log.warning("a heartbeat of %s failed, and is retried: %s", self.member, error)
+        else:
+            self._fail(error)
+
+    def _time_to_poll(self) -> float:
+        """Seconds until `max_poll_interval` has passed."""
+        return (self._options.max_poll_interval or math.inf) - self._since_poll()
+
+    async def _leave(self) -> BraidError | None:
+        """Commits what is processed, and gives all shards back. Returns why the cluster has not confirmed that."""
+        self._last_heard = -math.inf
+        for shard_id in self._leases:
+            self._stop(shard_id)
+        timeout = min(self._session, self._transport.settings.timeout)
+        failure = None
         async with self._sending:
-            return await self._exchange(timeout, may_release=True)
+            if self._has_left:
+                return None
+            try:
+                await self._exchange(timeout, leaves=True)
+            except BraidError as error:
+                failure = error
+            self._follow(v1.ConsumerGroupHeartbeatResponse())
+            if failure is not None and failure.reason == "INVALID_ARGUMENT":
+                # The progress may be that of a deleted stream with the same name.
+                with contextlib.suppress(BraidError):
+                    await self._exchange(timeout, leaves=True)
+            self._has_left = True
+        if failure is not None and self._error is None:
+            log.warning("%s could not leave its group, so its shards wait for its session: %s", self.member, failure)
+        return failure
 
-    async def _exchange(self, timeout: float, *, may_release: bool) -> float:
+    async def _exchange(self, timeout: float, *, may_release: bool = False, leaves: bool = False) -> float:
         """Sends a heartbeat and follows the response. Returns the seconds until the next one."""
-        request = v1.ConsumerGroupHeartbeatRequest(leaves=self._closed)
+        request = v1.ConsumerGroupHeartbeatRequest(leaves=leaves, since_poll_ms=round(self._since_poll() * 1000))
         request.MergeFrom(self._template)
         leases = self._leases
-        for shard_id, lease in leases.items():
-            released = may_release and self._is_releasable(lease)
-            if released or lease.has_progress:
-                request.progress.add(
-                    shard_id=shard_id,
-                    epoch=lease.epoch,
-                    sequence_number=lease.processed,
-                    finished=lease.finished,
-                    released=released,
-                )
-        if request.leaves and not request.incarnation:
+        reports = (lease.report(released=may_release and self._is_releasable(lease)) for lease in leases.values())
+        request.progress.extend(report for report in reports if report is not None)
+        if leaves and not request.incarnation:
             request.ClearField("incarnation")  # asking for one would fence the member's successor
         sent = time.monotonic()
         response = await self._transport.call(request, v1.ConsumerGroupHeartbeatResponse, Effect.IDEMPOTENT, timeout)
         if response.HasField("incarnation"):
             self._template.incarnation = response.incarnation
-            return await self._exchange(timeout, may_release=may_release)
+            return await self._exchange(sent + timeout - time.monotonic(), may_release=may_release, leaves=leaves)
+        held = {(granted.shard_id, granted.epoch) for granted in response.leases}
         for progress in request.progress:
-            leases[progress.shard_id].reported = (progress.sequence_number, progress.finished)
-        if not self._closed:
+            if leaves or progress.finished or progress.released or (progress.shard_id, progress.epoch) in held:
+                leases[progress.shard_id].on_reported(progress)
+        if not leaves and not self._closed:
             self._follow(response)
             self._last_heard = sent
-            self._changed.set()
         return response.next_ms / 1000
 
-    def _is_releasable(self, lease: _Lease) -> bool:
-        return lease.release_wanted and (self._current is None or self._current_lease is not lease)
+    def _is_releasable(self, lease: Lease) -> bool:
+        if not lease.release_wanted or self._rebalancing.awaits_revocation(lease):
+            return False
+        is_with_application = self._current is not None and self._current_lease is lease
+        return lease.is_revoked or (lease.processed == lease.returned and not is_with_application)
 
     def _follow(self, response: v1.ConsumerGroupHeartbeatResponse) -> None:
         """Starts and stops the shards' readers. Replaces `_leases`, which the application's thread may be reading."""
-        leases: dict[str, _Lease] = {}
+        leases: dict[str, Lease] = {}
         for granted in response.leases:
-            shard_id, lease = granted.shard_id, self._leases.get(granted.shard_id)
+            lease = self._leases.get(granted.shard_id)
             if lease is None or lease.epoch != granted.epoch:
-                lease, group = _Lease(granted.epoch), self._template.group_name
-                self._stop(shard_id)
-                self._start(ShardReader(self._transport, self._stream, shard_id, granted.starting_position, name=group))
+                lease = self._begin(granted)
             if granted.release:
                 lease.release_wanted = True
-                self._stop(shard_id)
+                self._stop(granted.shard_id)
             if self._is_releasable(lease):
                 self._urgent.set()
-            leases[shard_id] = lease
-        for shard_id in self._leases.keys() - leases.keys():
-            self._stop(shard_id)
+            leases[granted.shard_id] = lease
+        for shard_id, lease in self._leases.items():
+            if leases.get(shard_id) is not lease:
+                self._ended[shard_id] = lease
+            if shard_id not in leases:
+                self._stop(shard_id)
         self._leases = leases
+        self._rebalancing.note_change()
+        self._changed.set()
+
+    def _begin(self, granted: v1.ShardLease) -> Lease:
+        self._stop(granted.shard_id)
+        reader = ShardReader(
+            self._transport,
+            self._stream,
+            granted.shard_id,
+            granted.starting_position,
+            name=self._template.group_name,
+            tip=self._tips.watch(granted.shard_id, granted.group),
+            start_offset=granted.next_offset if granted.HasField("next_offset") else None,
+        )
+        self._start(reader)
+        return Lease(granted.shard_id, granted.epoch, is_start_known=reader.start_offset is not None)

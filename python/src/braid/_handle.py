@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import abc
-import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Generator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -21,23 +20,11 @@ class Handle(abc.ABC):
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._closed = False
-        self._closing = asyncio.Lock()
         transport.handles.add(self)
 
-    async def close(self) -> None:
-        """Finishes pending work and stops the background tasks. A second call only waits for the first."""
-        async with self._closing:
-            if self._closed:
-                return
-            self._closed = True
-            try:
-                await self._shut_down()
-            finally:
-                self._transport.handles.discard(self)
-
     @abc.abstractmethod
-    async def _shut_down(self) -> None: ...
+    async def close(self) -> None:
+        """Finishes pending work and stops the background tasks. After a cancelled call, the next one continues."""
 
     async def __aenter__(self) -> Self:
         return self

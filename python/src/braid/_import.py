@@ -12,9 +12,10 @@ import struct
 from bisect import bisect_right
 from typing import NamedTuple
 
+from braid._delivery import Entry
 from braid._errors import BraidError
+from braid._lanes import hash_key
 from braid._options import check_count
-from braid._producer import Entry
 from braid._sender import Session
 
 # The input's number, the highest record number of earlier inputs, and the hash chain.
@@ -69,13 +70,14 @@ class Import:
         """Takes the input's next record, and returns the records to send now."""
         self._position += 1
         position, key_bytes = self._position.to_bytes(8, "big"), len(entry.key).to_bytes(8, "big")
-        chained = b"".join((self._checksum, position, entry.hash_key, key_bytes, entry.key, entry.data))
+        hashed = hash_key(entry.key)
+        chained = b"".join((self._checksum, position, hashed, key_bytes, entry.key, entry.data))
         self._checksum = hashlib.sha256(chained).digest()[:16]
         entry.number = self._base + self._position
         entry.bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)
         if entry.number > self._newest:
             return [entry]
-        if entry.number <= self._stored_number(entry.hash_key):
+        if entry.number <= self._stored_number(hashed):
             self._skipped += 1
         else:
             self._held.append(entry)
@@ -95,9 +97,9 @@ class Import:
             raise self._mismatch(f"ends at {self._position}")
         return ImportSummary(self._position - self._skipped, self._skipped)
 
-    def _stored_number(self, hash_key: bytes) -> int:
-        index = bisect_right(self._starts, hash_key) - 1
-        return self._stored[index][2] if index >= 0 and hash_key <= self._stored[index][1] else 0
+    def _stored_number(self, hashed: bytes) -> int:
+        index = bisect_right(self._starts, hashed) - 1
+        return self._stored[index][2] if index >= 0 and hashed <= self._stored[index][1] else 0
 
     def _mismatch(self, how: str) -> BraidError:
         stored = self._newest - self._base

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from braid._errors import BraidError, DataLossError
+from braid._log import log
 from braid._positions import at_timestamp, list_shards, resolve, starting_position, with_new_shards
 from braid._ranges import ranges_between
 from braid._sequence import next_offset, position_before, same_shard, second_of
-from braid._transport import Transport, log
+from braid._transport import Transport
 
 Positions = Mapping[str, str]
 

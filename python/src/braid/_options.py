@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import re
 
@@ -22,6 +23,18 @@ def check_count(option: str, value: int, low: int, high: int) -> None:
 def check_timeout(option: str, seconds: float) -> None:
     if not 0 < seconds < math.inf:
         raise ValueError(f"{option} must be a positive, finite number of seconds, not {seconds!r}")
+
+
+def check_wait(option: str, seconds: float | None) -> None:
+    if seconds is not None and not seconds >= 0:
+        raise ValueError(f"{option} must be None or a number of seconds that is not negative, not {seconds!r}")
+
+
+def check_callback(option: str, callback: object, *, may_be_async: bool) -> None:
+    if callback is not None and not callable(callback):
+        raise TypeError(f"{option} must be a function, not {callback!r}")
+    if not may_be_async and inspect.iscoroutinefunction(callback):
+        raise TypeError(f"{option} must be a plain function: nothing would await {callback!r}")
 
 
 def check_name(option: str, name: str) -> None:

@@ -1,72 +1,84 @@
-"""The thread whose event loop runs all blocking clients of a process."""
+"""The thread whose event loop runs all blocking clients of a process.
+
+Invariant: a caller holds no lock that this thread or another caller needs. So a signal handler may call Braid while the
+interrupted code does, and an interrupt leaves nothing locked.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
 import os
-import threading
-from collections.abc import AsyncGenerator, Awaitable, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from typing import Generic, TypeVar
+
+from braid import _fork, _threads
+from braid._log import Relay
 
 Result = TypeVar("Result")
 
-_starting = threading.Lock()
-_loop: asyncio.AbstractEventLoop | None = None
-is_forked = False
+# The loop applies a call's timeout. The caller gives up this much later, in case a callback blocks the loop.
+_GRACE = 1.0
+
+# By process id, because a fork does not copy the thread.
+_loops: dict[int, asyncio.AbstractEventLoop] = {}
 
 
-def run(awaitable: Awaitable[Result]) -> Result:
-    """Blocks until the awaitable is done. An interrupt cancels it."""
-    loop = _running_loop()
-    call = _Call(awaitable)
+def run(
+    awaitable: Awaitable[Result], timeout: float | None = None, *, undo: Callable[[Result], object] | None = None
+) -> Result:
+    """Blocks until the awaitable is done. An interrupt cancels it; if that is too late, the loop calls `undo`."""
+    try:
+        loop = _running_loop()
+    except RuntimeError:
+        if asyncio.iscoroutine(awaitable):
+            awaitable.close()  # otherwise Python warns that it was never awaited
+        raise
+    call = _Call(awaitable, undo)
     try:
         loop.call_soon_threadsafe(call.start)
-        return call.result()
+        return call.result(None if timeout is None else max(timeout, 0) + _GRACE)
     except BaseException:
         loop.call_soon_threadsafe(call.cancel)
         raise
 
 
 class _Call(Generic[Result]):
-    """A task that another thread waits for.
+    """A task that another thread waits for."""
 
-    With a `concurrent.futures.Future`, an interrupt could leave its lock held, which would block the loop for ever.
-    """
-
-    _result: Result
-
-    def __init__(self, awaitable: Awaitable[Result]) -> None:
+    def __init__(self, awaitable: Awaitable[Result], undo: Callable[[Result], object] | None) -> None:
         self._awaitable = awaitable
-        self._task: asyncio.Task[Result] | None = None
+        self._undo = undo
+        self._task: asyncio.Task[None] | None = None
+        self._results: list[Result] = []
         self._error: BaseException | None = None
-        self._running = threading.Lock()
-        self._running.acquire()
+        self._done = _threads.new_latch()
 
     def start(self) -> None:
         self._task = asyncio.create_task(self._wait())
         self._task.add_done_callback(self._on_done)
 
     def cancel(self) -> None:
-        if self._task is not None:
+        if self._results and self._undo is not None:
+            self._undo(self._results[0])
+        elif self._task is not None:
             self._task.cancel()
 
-    def result(self) -> Result:
-        self._running.acquire()
+    def result(self, timeout: float | None) -> Result:
+        if not self._done.wait(timeout):
+            raise TimeoutError("Braid's event loop does not respond: does an on_delivery callback block it?")
         if self._error is not None:
             raise self._error
-        return self._result
+        return self._results[0]
 
-    async def _wait(self) -> Result:
-        return await self._awaitable
+    async def _wait(self) -> None:
+        self._results.append(await self._awaitable)
 
-    def _on_done(self, task: asyncio.Task[Result]) -> None:
+    def _on_done(self, task: asyncio.Task[None]) -> None:
         self._error = concurrent.futures.CancelledError() if task.cancelled() else task.exception()
-        if self._error is None:
-            self._result = task.result()
         # Freeing a task runs a weak reference's callback. In the caller's thread, that could swallow an interrupt.
         self._task = None
-        self._running.release()
+        self._done.set()
 
 
 def iterate(generator: AsyncGenerator[Result, None]) -> Generator[Result, None, None]:
@@ -79,26 +91,25 @@ def iterate(generator: AsyncGenerator[Result, None]) -> Generator[Result, None, 
         run(generator.aclose())
 
 
-def check_not_forked() -> None:
-    """Neither this thread nor gRPC's exist in a forked process, so a call there would hang."""
-    if is_forked:
-        raise RuntimeError('this process was forked after it had used Braid: use the "spawn" start method')
-
-
 def _running_loop() -> asyncio.AbstractEventLoop:
-    global _loop
-    check_not_forked()
-    with _starting:
-        if _loop is None:
-            _loop = asyncio.new_event_loop()
-            threading.Thread(target=_loop.run_forever, name="braid", daemon=True).start()
-        return _loop
+    _fork.check()
+    loop = _loops.get(os.getpid()) or _start_loop()
+    if asyncio._get_running_loop() is loop:
+        raise RuntimeError("this call would wait for the thread that makes it: an on_delivery callback must not block")
+    return loop
 
 
-def _after_fork() -> None:
-    global is_forked
-    is_forked = _loop is not None
+def _start_loop() -> asyncio.AbstractEventLoop:
+    """Several callers may race. Only a loop whose thread has started is published, and the losers stop."""
+    loop = asyncio.new_event_loop()
 
+    def run_loop() -> None:
+        loop.run_forever()
+        loop.close()
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    _threads.start(run_loop, "braid")
+    Relay(loop).start()
+    winner = _loops.setdefault(os.getpid(), loop)
+    if winner is not loop:
+        loop.call_soon_threadsafe(loop.stop)
+    return winner

@@ -45,11 +45,16 @@ def at_timestamp(time_ms: int) -> v1.StartingPosition:
 
 async def list_shards(transport: Transport, stream: str) -> list[Shard]:
     """All shards that are within retention, parents before children."""
-    shards: list[Shard] = []
+    return list(map(Shard.from_message, await list_shard_messages(transport, stream)))
+
+
+async def list_shard_messages(transport: Transport, stream: str) -> list[v1.Shard]:
+    """The same with their Raft groups."""
+    shards: list[v1.Shard] = []
     request = v1.ListShardsRequest(stream_name=stream)
     while True:
         page = await transport.call(request, v1.ListShardsResponse)
-        shards.extend(map(Shard.from_message, page.shards))
+        shards.extend(page.shards)
         if not page.next_token:
             return shards
         request.next_token = page.next_token

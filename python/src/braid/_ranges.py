@@ -5,12 +5,15 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 
 from braid._errors import DataLossError, NotFoundError
+from braid._log import log
 from braid._positions import beginnings, list_shards, resolve
+from braid._records import Record
 from braid._sequence import next_offset, position_before
 from braid._shard_reader import ShardReader, after
-from braid._transport import Transport, log
+from braid._transport import Transport
 from braid.v1 import braid_pb2 as v1
 
 
@@ -67,7 +70,7 @@ async def plan_time_range(
 
 async def read_range(
     transport: Transport, stream: str, wanted: ShardRange, *, name: str, fail_on_data_loss: bool = True
-) -> AsyncGenerator[Sequence[v1.Record], None]:
+) -> AsyncGenerator[Sequence[Record], None]:
     """Yields the range's records. `name` is that of the `ShardReader`."""
 
     def report_loss(count: int) -> None:
@@ -78,23 +81,20 @@ async def read_range(
 
     reader = ShardReader(transport, stream, wanted.shard_id, after(wanted.position), name=name)
     left = wanted.count
-    try:
-        while left:
-            try:
-                chunk = await reader.read(transport.settings.timeout)
-            except NotFoundError as error:
-                if error.reason != "SHARD_FORGOTTEN":
-                    raise
-                report_loss(left)
-                return
-            missed = min(chunk.missed, left)
-            if missed and (chunk.has_lost or not (wanted.floating_start and left == wanted.count)):
-                report_loss(missed)
-            records = chunk.records[: left - missed]
-            left -= missed + len(records)
-            if left and chunk.end_of_shard:
-                raise DataLossError(f"{wanted.shard_id} of stream {stream} ends {left} records early")
-            if records:
-                yield records
-    finally:
-        await reader.close()
+    while left:
+        try:
+            chunk = await reader.read(timeout=transport.settings.timeout)
+        except NotFoundError as error:
+            if error.reason != "SHARD_FORGOTTEN":
+                raise
+            report_loss(left)
+            return
+        missed = min(chunk.missed, left)
+        if missed and (chunk.has_lost or not (wanted.floating_start and left == wanted.count)):
+            report_loss(missed)
+        records = list(islice(chunk.records, left - missed))
+        left -= missed + len(records)
+        if left and chunk.end_of_shard:
+            raise DataLossError(f"{wanted.shard_id} of stream {stream} ends {left} records early")
+        if records:
+            yield records

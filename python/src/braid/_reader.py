@@ -10,9 +10,10 @@ from collections.abc import Mapping, Sequence
 from braid._consumer import Consumer, Offer
 from braid._descriptions import Shard
 from braid._errors import BraidError
-from braid._positions import list_shards, with_new_shards
+from braid._positions import list_shard_messages, with_new_shards
 from braid._shard_reader import ShardReader, after
 from braid._transport import Transport, backoff
+from braid.v1 import braid_pb2 as v1
 
 
 class AsyncReader(Consumer):
@@ -22,7 +23,7 @@ class AsyncReader(Consumer):
         self,
         transport: Transport,
         stream: str,
-        shards: Sequence[Shard],
+        shards: Sequence[v1.Shard],
         positions: Mapping[str, str],
         *,
         name: str | None,
@@ -30,9 +31,10 @@ class AsyncReader(Consumer):
     ) -> None:
         super().__init__(transport, stream, max_batch_records)
         self._name = name or f"reader-{secrets.token_hex(8)}"
-        self._lag_name = name or ""
+        self._tracks_lag = name is not None
         self._positions = dict(positions)
         self._parents: dict[str, tuple[str, ...]] = {}
+        self._groups: dict[str, int] = {}
         self._listing = asyncio.Lock()
         self._add_shards(shards)
         self._start_ready_shards()
@@ -59,7 +61,7 @@ class AsyncReader(Consumer):
                 return
             for attempt in itertools.count(1):
                 try:
-                    self._add_shards(await list_shards(self._transport, self._stream))
+                    self._add_shards(await list_shard_messages(self._transport, self._stream))
                     if not children or self._positions.keys() >= set(children):
                         return
                 except BraidError as error:
@@ -67,7 +69,9 @@ class AsyncReader(Consumer):
                         raise
                 await asyncio.sleep(backoff(attempt, 0))
 
-    def _add_shards(self, listed: Sequence[Shard]) -> None:
+    def _add_shards(self, messages: Sequence[v1.Shard]) -> None:
+        listed = [Shard.from_message(message) for message in messages]
+        self._groups = {message.shard_id: message.group for message in messages}
         self._positions = with_new_shards(self._positions, listed)
         known = self._parents | {shard.id: shard.parents for shard in listed}
         self._parents = {shard_id: known.get(shard_id, ()) for shard_id in self._positions}
@@ -82,7 +86,8 @@ class AsyncReader(Consumer):
                         shard_id,
                         after(position),
                         name=self._name,
-                        lag_name=self._lag_name,
+                        tracks_lag=self._tracks_lag,
+                        tip=self._tips.watch(shard_id, self._groups.get(shard_id, 0)),
                     )
                 )
 

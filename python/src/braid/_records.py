@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Any, NamedTuple
 
@@ -43,6 +43,8 @@ class Batch:
     records: list[Record]
     missed: int
     behind_latest: timedelta
+    # For a commit: the sequence number after which reading continues, or nothing if the shard has never had a record.
+    _position: str = field(default="", repr=False, compare=False)
 
     def __iter__(self) -> Iterator[Record]:
         return iter(self.records)

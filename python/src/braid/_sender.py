@@ -1,21 +1,29 @@
-"""Sends one batch until each of its records has an outcome.
+"""Sends one call of a producer, and acknowledges the records that it has stored.
 
-Invariants:
-- An idempotent producer repeats the whole call as it was. The cluster appends what is missing, and finds the rest.
-- Other producers resend a record only if it was refused or duplicates are allowed, and only if no later record of its
-  key is or may be stored.
+Invariant: an idempotent producer repeats a call in doubt as it was, with the same numbers. The cluster appends what is
+missing, and finds the rest. All other retries are up to `_lanes`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
+import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable
 
-from braid._delivery import Outcome
+from braid import _slices
+from braid._delivery import Ack, Entry, Outcome, resolve
 from braid._errors import BraidError, OutcomeUnknownError, after_unknown_outcome, record_error
-from braid._transport import Effect, Transport, backoff
+from braid._lanes import Call
+from braid._transport import FALLBACK_TIME, Effect, Transport, backoff
 from braid.v1 import braid_pb2 as v1
+
+Errors = dict[Entry, BraidError]
+
+# The most records in a call of PutRecords, or in one with numbers; and in any other call.
+_PUT_RECORDS_MAX = 500
+_APPEND_RECORDS_MAX = 10_000
 
 
 class Session:
@@ -25,7 +33,7 @@ class Session:
         self.name = request.producer
         self.opened = opened
         self.epoch = opened.epoch
-        self.next_number = max((stored.number for stored in opened.stored), default=0) + 1
+        self._next_number = max((stored.number for stored in opened.stored), default=0) + 1
         self._transport = transport
         self._request = request
         self._reopening = asyncio.Lock()
@@ -36,92 +44,181 @@ class Session:
         request = v1.OpenProducerRequest(stream_name=stream, producer=name)
         return cls(transport, request, await transport.call(request, v1.OpenProducerResponse, Effect.IDEMPOTENT))
 
-    async def renew(self, epoch: int, reasons: set[str | None]) -> bool:
+    def take_numbers(self, count: int) -> range:
+        self._next_number += count
+        return range(self._next_number - count, self._next_number)
+
+    async def renew(self, epoch: int, reasons: set[str | None], deadline: float) -> bool:
         """Returns whether a call with `epoch`, which failed for these reasons, can succeed with a newer one."""
-        # The lock also makes a batch wait that another batch's reopening has fenced.
+        # The lock also makes a call wait that another call's reopening has fenced.
         async with self._reopening:
             if "PRODUCER_FORGOTTEN" in reasons and self.epoch == epoch:
-                opened = await self._transport.call(self._request, v1.OpenProducerResponse, Effect.IDEMPOTENT)
+                timeout = deadline - time.monotonic()
+                opened = await self._transport.call(self._request, v1.OpenProducerResponse, Effect.IDEMPOTENT, timeout)
                 self.epoch = opened.epoch
             return self.epoch != epoch
 
 
-class Sender:
-    """Applies one producer's retry rule."""
+class Transfer:
+    """A call with its request. It outlives a cancelled task, so that another can continue."""
 
-    def __init__(self, transport: Transport, session: Session | None, *, retry_unknown: bool) -> None:
+    def __init__(self, call: Call, stream: str, session: Session | None) -> None:
+        self.call = call
+        self.entries = [entry for part in call.slices for entry in part.entries]
+        self.request = v1.AppendSlicesRequest(stream_name=stream)
+        # An attempt has begun, and has not ended.
+        self.is_unanswered = False
+        for part in call.slices:
+            self.request.slices.add(shard_index=part.lane.route.shard_index, records=_slices.encode(part.entries))
+        if session is not None:
+            self._number(session)
+
+    def errors(self, error: BraidError) -> Errors:
+        """The same error for each record that is not acknowledged."""
+        return {entry: error for entry in self.entries if not entry.done()}
+
+    def _number(self, session: Session) -> None:
+        self.request.producer.name = session.name
+        for part in self.call.slices:
+            route = part.lane.route
+            self.request.producer.hash_key_ranges.add(
+                starting_hash_key=str(route.start), ending_hash_key=str(route.end)
+            )
+        if self.entries[0].number:
+            self.request.numbers.extend([entry.number for entry in self.entries])
+            self.request.bookmarks.extend([entry.bookmark for entry in self.entries])
+        else:
+            self.request.numbers.extend(session.take_numbers(len(self.entries)))
+
+
+class Sender:
+    """`on_stale` is called when a response suggests that shards were split, merged or moved."""
+
+    def __init__(self, transport: Transport, session: Session | None, on_stale: Callable[[], None]) -> None:
         self._transport = transport
         self._session = session
-        self._retry_unknown = retry_unknown or session is not None
+        self._on_stale = on_stale
+        self._fallback_until = -math.inf
+        # By Raft group: the last leader that a node has named.
+        self._leaders: dict[int, str] = {}
 
-    async def send(self, request: v1.PutRecordsRequest, deadline: float) -> tuple[Sequence[Outcome], list[BraidError]]:
-        """Returns each record's outcome, and the errors among them. Starts no retry after `deadline`."""
-        outcomes: dict[int, Outcome] = {}
-        in_doubt: set[int] = set()
-        sent, attempt = list(range(len(request.records))), 0
+    def records_max(self) -> int:
+        return _PUT_RECORDS_MAX if self._session or self._falls_back() else _APPEND_RECORDS_MAX
+
+    async def send(self, transfer: Transfer) -> Errors:
+        """Returns the errors of the records that are not stored. Those of an idempotent producer in doubt are final."""
+        session, attempts = self._session, itertools.count(1)
         while True:
-            if self._session:
-                request.producer.epoch = self._session.epoch
-            results, all_stored = await self._attempt(request)
-            if all_stored and not outcomes:
-                return results, []
-            errors: dict[int, BraidError] = {}
-            for index, result in zip(sent, results):
-                if not isinstance(result, BraidError):
-                    outcomes[index] = result
-                elif not isinstance(outcomes.get(index), v1.PutRecordsResultEntry):
-                    if isinstance(result, OutcomeUnknownError):
-                        in_doubt.add(index)
-                    errors[index] = result
-                    outcomes[index] = after_unknown_outcome(result) if index in in_doubt else result
-            if self._session:
-                again = sent if await self._may_repeat(self._session, request, list(errors.values())) else []
-            else:
-                again = self._select_retries(request, sent, errors)
-            # Throttling is no outage: the node says when to return, and a longer wait would leave the shard idle.
-            attempt = 1 if any(error.reason == "THROTTLED" for error in errors.values()) else attempt + 1
-            wait = backoff(attempt, max((error.retry_after for error in errors.values()), default=0))
-            if not again or time.monotonic() + wait >= deadline:
-                final = [outcomes[index] for index in range(len(outcomes))]
-                return final, [outcome for outcome in final if isinstance(outcome, BraidError)]
-            if again != sent:
-                entries = dict(zip(sent, request.records))
-                records, sent = [entries[index] for index in again], again
-                request = v1.PutRecordsRequest(stream_name=request.stream_name, records=records, keep_order=True)
+            if session:
+                transfer.request.producer.epoch = session.epoch
+            errors = await self._attempt(transfer)
+            for entry, error in errors.items():
+                entry.is_in_doubt |= isinstance(error, OutcomeUnknownError)
+            if session is None or not errors:
+                return errors
+            is_in_doubt = any(entry.is_in_doubt for entry in errors)
+            may_repeat = await self._renew(session, transfer, errors)
+            may_repeat |= is_in_doubt and any(error.retryable for error in errors.values())
+            wait = backoff(next(attempts), max(error.retry_after for error in errors.values()))
+            if not may_repeat or time.monotonic() + wait >= transfer.call.deadline:
+                return {
+                    entry: after_unknown_outcome(why) if entry.is_in_doubt else why for entry, why in errors.items()
+                }
             await asyncio.sleep(wait)
 
-    async def _attempt(self, request: v1.PutRecordsRequest) -> tuple[Sequence[Outcome], bool]:
-        count = len(request.records)
+    async def _renew(self, session: Session, transfer: Transfer, errors: Errors) -> bool:
+        reasons = {error.reason for error in errors.values()}
+        if not reasons & {"PRODUCER_FORGOTTEN", "PRODUCER_FENCED"}:
+            return False
         try:
-            response = await self._transport.attempt(request, v1.PutRecordsResponse, Effect.ONCE)
+            return await session.renew(transfer.request.producer.epoch, reasons, transfer.call.deadline)
         except BraidError as error:
-            return [error] * count, False
-        if len(response.records) != count:
-            return [OutcomeUnknownError(f"got {len(response.records)} results for {count} records")] * count, False
-        if not response.failed_record_count:
-            return response.records, True
-        return [record_error(result) or result for result in response.records], False
+            return error.retryable
 
-    async def _may_repeat(self, session: Session, request: v1.PutRecordsRequest, errors: list[BraidError]) -> bool:
-        reasons = {error.reason for error in errors}
-        if reasons & {"PRODUCER_FORGOTTEN", "PRODUCER_FENCED"}:
+    async def _attempt(self, transfer: Transfer) -> Errors:
+        if transfer.is_unanswered:
+            transfer.is_unanswered = False
+            return transfer.errors(OutcomeUnknownError("the producer stopped before a node responded", retryable=True))
+        transfer.is_unanswered = True
+        try:
+            errors = self._acknowledge(transfer, await self._exchange(transfer))
+        except BraidError as error:
+            errors = transfer.errors(error)
+        transfer.is_unanswered = False
+        return errors
+
+    def _falls_back(self) -> bool:
+        return time.monotonic() < self._fallback_until
+
+    async def _exchange(self, transfer: Transfer) -> list[tuple[int, Outcome]]:
+        """Returns the outcomes, each with its number of consecutive records."""
+        if not self._falls_back():
             try:
-                if await session.renew(request.producer.epoch, reasons):
-                    return True
+                return await self._append_slices(transfer)
             except BraidError as error:
-                return error.retryable
-        return any(error.retryable for error in errors)
+                if error.reason != "UNSUPPORTED":
+                    raise
+                self._fallback_until = time.monotonic() + FALLBACK_TIME
+        if len(transfer.entries) > _PUT_RECORDS_MAX:
+            raise BraidError("the node lacks AppendSlices", reason="UNSUPPORTED", retryable=True)
+        timeout = transfer.call.deadline - time.monotonic()
+        response = await self._transport.attempt(_to_put_records(transfer), v1.PutRecordsResponse, Effect.ONCE, timeout)
+        return [
+            (1, record_error(result) or Ack(result.shard_id, result.sequence_number)) for result in response.records
+        ]
 
-    def _select_retries(
-        self, request: v1.PutRecordsRequest, sent: list[int], errors: dict[int, BraidError]
-    ) -> list[int]:
-        again, overtaken = [], set()
-        for index, entry in zip(reversed(sent), reversed(request.records)):
-            error = errors.get(index)
-            is_unknown = isinstance(error, OutcomeUnknownError)
-            may_retry = error is not None and error.retryable and (self._retry_unknown or not is_unknown)
-            if may_retry and entry.partition_key not in overtaken:
-                again.append(index)
-            elif error is None or is_unknown:
-                overtaken.add(entry.partition_key)
-        return again[::-1]
+    async def _append_slices(self, transfer: Transfer) -> list[tuple[int, Outcome]]:
+        call = transfer.call
+        # After a failure, the next attempt asks the client's current node again.
+        leader = self._leaders.pop(call.group, "")
+        response = await self._transport.attempt(
+            transfer.request, v1.AppendSlicesResponse, Effect.ONCE, call.deadline - time.monotonic(), prefer=leader
+        )
+        self._leaders[call.group] = response.leader_address or leader
+        if response.leader_address not in ("", leader):
+            self._on_stale()
+        return [(run.count, run if run.HasField("first") else _run_error(run)) for run in response.runs]
+
+    def _acknowledge(self, transfer: Transfer, outcomes: list[tuple[int, Outcome]]) -> Errors:
+        entries = transfer.entries
+        if (answered := sum(count for count, _ in outcomes)) != len(entries):
+            raise OutcomeUnknownError(f"got {answered} results for {len(entries)} records")
+        errors: Errors = {}
+        cause: BraidError | None = None
+        start = 0
+        for count, outcome in outcomes:
+            run = entries[start : start + count]
+            start += count
+            if not isinstance(outcome, BraidError):
+                resolve(run, outcome)
+                continue
+            # The records behind a refused one wait for the same reason.
+            if outcome.reason != "PREDECESSOR_REFUSED" or cause is None:
+                cause = outcome if outcome.retryable and not isinstance(outcome, OutcomeUnknownError) else None
+            errors.update((entry, cause or outcome) for entry in run if not entry.done())
+        if _has_changed_shards(transfer.call, errors.values()):
+            self._on_stale()
+        return errors
+
+
+def _run_error(run: v1.AppendRun) -> BraidError:
+    return record_error(run.failure) or OutcomeUnknownError("the node named no position for appended records")
+
+
+def _has_changed_shards(call: Call, errors: Iterable[BraidError]) -> bool:
+    for part in call.slices:
+        outcome = part.entries[0]._outcome
+        if isinstance(outcome, v1.AppendRun) and outcome.first.shard_index != part.lane.route.shard_index:
+            return True
+    return any(error.reason in ("SHARD_CLOSED", "WRONG_RANGE") for error in errors)
+
+
+def _to_put_records(transfer: Transfer) -> v1.PutRecordsRequest:
+    """The call that does the same, for a node that lacks AppendSlices."""
+    slices = transfer.request
+    request = v1.PutRecordsRequest(stream_name=slices.stream_name, keep_order=True)
+    if slices.HasField("producer"):
+        request.producer.CopyFrom(slices.producer)
+    for entry, number, bookmark in itertools.zip_longest(transfer.entries, slices.numbers, slices.bookmarks):
+        request.records.add(partition_key=entry.key.decode(), data=entry.data, number=number, bookmark=bookmark)
+    return request

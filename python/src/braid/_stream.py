@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Union
 
 from google.protobuf.message import Message
 
+from braid._delivery import Data
 from braid._descriptions import GroupDescription, Limits, Shard, StreamDescription
 from braid._errors import (
     AlreadyExistsError,
@@ -21,14 +22,15 @@ from braid._errors import (
     OutcomeUnknownError,
     UnavailableError,
 )
-from braid._group import AsyncGroupConsumer
+from braid._group import AsyncGroupConsumer, GroupOptions
 from braid._handle import opens
 from braid._import import Import, ImportSummary
 from braid._options import check_count, check_name, check_range
-from braid._positions import Start, beginnings, list_shards, resolve, starting_position
-from braid._producer import AsyncProducer, Data, Entry, ProducerOptions
+from braid._positions import Start, beginnings, list_shard_messages, list_shards, resolve, starting_position
+from braid._producer import AsyncProducer, ProducerOptions
 from braid._ranges import plan_time_range
 from braid._reader import AsyncReader
+from braid._rebalancing import ShardCallback
 from braid._sender import Session
 from braid._transport import Effect, Transport
 from braid.v1 import braid_pb2 as v1
@@ -78,7 +80,7 @@ class AsyncStream:
             retry_unknown: Resend such records without a name, so they may be stored twice.
             linger: Seconds that a record waits for others to join its batch.
             delivery_timeout: Seconds without progress after which a record is no longer retried.
-            max_in_flight: Concurrent calls, each for its own share of the shards.
+            max_in_flight: Concurrent calls. Each shard is in one at a time.
             max_buffered_bytes: The size of unacknowledged records at which `put` waits.
         """
         if exactly_once is not None and not isinstance(exactly_once, str):
@@ -86,7 +88,8 @@ class AsyncStream:
         if exactly_once is not None and retry_unknown:
             raise ValueError("give exactly_once or retry_unknown, not both")
         options = ProducerOptions(retry_unknown, linger, delivery_timeout, max_in_flight, max_buffered_bytes)
-        stream, shards = await self._describe(), await self.shards()
+        stream = await self._describe()
+        shards = await list_shard_messages(self._transport, self.name)
         session = None if exactly_once is None else await Session.open(self._transport, self.name, exactly_once)
         producer = AsyncProducer(self._transport, stream, shards, session, options)
         await asyncio.sleep(0)  # a task that is cancelled before its first step could not send what is queued
@@ -119,7 +122,7 @@ class AsyncStream:
             async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._session, input_number)
                 async for partition_key, data in _iterate(records):
-                    for entry in resumed.push(Entry(partition_key, data, writer.max_record_bytes)):
+                    for entry in resumed.push(writer._entry(partition_key, data)):
                         await writer._enqueue(entry)
                 summary = resumed.finish()
         except BraidError:
@@ -145,10 +148,12 @@ class AsyncStream:
             check_name("name", name)
         if isinstance(start, Mapping):
             _check_checkpoint(start)
-            shards, positions = await self.shards(), start
+            shards = await list_shard_messages(self._transport, self.name)
+            positions = start
         else:
-            position, shards = starting_position(start), await self.shards()
-            positions = await resolve(self._transport, self.name, beginnings(shards), position)
+            position = starting_position(start)
+            shards = await list_shard_messages(self._transport, self.name)
+            positions = await resolve(self._transport, self.name, beginnings(map(Shard.from_message, shards)), position)
         return AsyncReader(
             self._transport, self.name, shards, positions, name=name, max_batch_records=max_batch_records
         )
@@ -162,6 +167,10 @@ class AsyncStream:
         member: str | None = None,
         session_timeout: float = 15,
         max_batch_records: int = 1_000,
+        auto_commit: bool = True,
+        max_poll_interval: float | None = None,
+        on_assign: ShardCallback | None = None,
+        on_revoke: ShardCallback | None = None,
     ) -> AsyncGroupConsumer:
         """Joins a consumer group, and creates it if there is none.
 
@@ -170,7 +179,13 @@ class AsyncStream:
             member: A name that is unique in the group; random by default. It fences an older member of this name.
             session_timeout: Seconds without a heartbeat after which other members take the shards: 5 to 600.
             max_batch_records: The most records in a batch.
+            auto_commit: Whether asking for a batch commits the previous one. Otherwise only `commit` does.
+            max_poll_interval: Seconds without a poll after which the member leaves. Its next poll joins again.
+            on_assign: Gets the ids of new shards, inside `poll` and before their first batch.
+            on_revoke: Gets the ids of shards that the member gives back, has finished or has lost, inside `poll` or
+                `close`. It can still commit those that are not lost. With asyncio, both may be coroutine functions.
         """
+        options = GroupOptions(auto_commit, max_poll_interval, on_assign, on_revoke)
         check_range("session_timeout", session_timeout, 5, 600)
         check_count("max_batch_records", max_batch_records, 1, _BATCH_RECORDS_MAX)
         request = v1.ConsumerGroupHeartbeatRequest(
@@ -181,7 +196,7 @@ class AsyncStream:
             session_ms=round(session_timeout * 1000),
             incarnation=0,
         )
-        return await AsyncGroupConsumer.join(self._transport, request, max_batch_records)
+        return await AsyncGroupConsumer.join(self._transport, request, max_batch_records, options)
 
     async def to_arrow(
         self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30, fields: bool = False
@@ -368,9 +383,9 @@ class AsyncStream:
                 "put after its backup, and another run with this producer's name may skip them"
             )
 
-    async def _describe(self) -> v1.StreamDescription:
+    async def _describe(self, timeout: float | None = None) -> v1.StreamDescription:
         request = v1.DescribeStreamRequest(stream_name=self.name)
-        return (await self._transport.call(request, v1.DescribeStreamResponse)).stream
+        return (await self._transport.call(request, v1.DescribeStreamResponse, timeout=timeout)).stream
 
     async def _change(self, request: Message, response: type[Message]) -> None:
         await self._transport.call(request, response, Effect.ONCE)
@@ -380,7 +395,7 @@ class AsyncStream:
         deadline = time.monotonic() + self._transport.settings.timeout
         while True:
             try:
-                status = (await self.describe()).status
+                status = StreamDescription.from_message(await self._describe(deadline - time.monotonic())).status
             except NotFoundError:
                 if wanted != "deleted":
                     raise
@@ -389,7 +404,7 @@ class AsyncStream:
                 raise OutcomeUnknownError(f"the change of stream {self.name} was accepted, but then: {error}") from None
             if status == wanted:
                 return
-            if time.monotonic() >= deadline:
+            if time.monotonic() + 2 * _STATUS_POLL_INTERVAL >= deadline:
                 raise OutcomeUnknownError(f"the change of stream {self.name} was accepted, but it is still {status}")
             await asyncio.sleep(_STATUS_POLL_INTERVAL)
 

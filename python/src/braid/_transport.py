@@ -1,6 +1,7 @@
 """How a call is made: at which node, with which timeout, and whether it is retried.
 
-Any node serves any call, so the client stays with one endpoint until it fails, and never dials another address.
+Any node serves any call, so the client stays with one endpoint until it fails. A write goes to its shards' leader if that
+is another endpoint, and reachable. The client never dials other addresses.
 Invariant: a request that may have been carried out is repeated only if it is idempotent.
 """
 
@@ -9,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import base64
 import enum
+import functools
 import itertools
-import logging
 import math
 import random
 import time
@@ -20,7 +21,9 @@ from typing import TYPE_CHECKING, TypeVar
 import grpc
 from google.protobuf.message import Message
 
+from braid import _fork, _threads
 from braid._errors import BraidError, OutcomeUnknownError, UnavailableError, after_unknown_outcome, call_error
+from braid._log import log
 from braid._settings import Settings
 from braid._tasks import wait_for
 from braid.v1 import braid_pb2 as v1
@@ -30,11 +33,14 @@ if TYPE_CHECKING:
 
 Response = TypeVar("Response", bound=Message)
 
-log = logging.getLogger("braid")
+# How long to do without a call that a node lacks or a policy forbids, before it is tried again.
+FALLBACK_TIME = 60.0
 
 _CONNECT_TIMEOUT = 3.0
-# A subscription has an event at least every 5 s.
+# A watch has an event at least every 5 s.
 _SILENCE_MAX = 12.0
+# A node serves 1,024 calls of a connection at a time. Reads must leave room for the others.
+_READS_MAX = 256
 _CHANNEL_OPTIONS = (
     # A response has up to 10 MiB of records.
     ("grpc.max_receive_message_length", 32 << 20),
@@ -78,11 +84,16 @@ class Transport:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
 
+    @functools.cached_property
+    def read_permits(self) -> asyncio.Semaphore:
+        """Created in the event loop: before Python 3.10, a semaphore belongs to the loop of its creator."""
+        return asyncio.Semaphore(_READS_MAX)
+
     async def call(
         self, request: Message, response: type[Response], effect: Effect = Effect.NONE, timeout: float | None = None
     ) -> Response:
         """Tries one node after another until the call succeeds, fails for good, or `timeout` has passed."""
-        deadline = time.monotonic() + (timeout or self.settings.timeout)
+        deadline = time.monotonic() + (self.settings.timeout if timeout is None else timeout)
         # If a node is silent, half of the time must be left for another one.
         share = 2 if effect is not Effect.ONCE and len(self.settings.addresses) > 1 else 1
         attempts, in_doubt = itertools.count(1), False
@@ -97,11 +108,12 @@ class Transport:
             await asyncio.sleep(wait)
 
     async def attempt(
-        self, request: Message, response: type[Response], effect: Effect, timeout: float = math.inf
+        self, request: Message, response: type[Response], effect: Effect, timeout: float = math.inf, *, prefer: str = ""
     ) -> Response:
         """Sends the request at most once, and waits at most `timeout` and `request_timeout`."""
-        deadline = time.monotonic() + min(timeout, self.settings.request_timeout)
-        address = self.settings.addresses[self._current]
+        timeout = min(timeout, self.settings.request_timeout)
+        deadline = time.monotonic() + timeout
+        address = prefer if self._is_connected(prefer) else self.settings.addresses[self._current]
         channel = await self._connect(address, min(timeout, _CONNECT_TIMEOUT))
         method: grpc.aio.UnaryUnaryMultiCallable[Message, Response]
         method = channel.unary_unary(_path(request), type(request).SerializeToString, response.FromString)
@@ -110,17 +122,17 @@ class Transport:
         except grpc.aio.AioRpcError as error:
             raise self._failed(address, call_error(error, address, is_write=effect is not Effect.NONE)) from None
 
-    async def subscribe(self, request: v1.SubscribeToShardRequest) -> AsyncGenerator[v1.SubscribeToShardEvent, None]:
-        """Yields the events of one subscription, without retries."""
+    async def watch(self, request: v1.WatchShardsRequest) -> AsyncGenerator[v1.WatchShardsEvent, None]:
+        """Yields the events of one watch, without retries."""
         address = self.settings.addresses[self._current]
         channel = await self._connect(address, _CONNECT_TIMEOUT)
-        method: grpc.aio.UnaryStreamMultiCallable[Message, v1.SubscribeToShardEvent]
+        method: grpc.aio.UnaryStreamMultiCallable[Message, v1.WatchShardsEvent]
         method = channel.unary_stream(
-            _path(request), v1.SubscribeToShardRequest.SerializeToString, v1.SubscribeToShardEvent.FromString
+            _path(request), v1.WatchShardsRequest.SerializeToString, v1.WatchShardsEvent.FromString
         )
         call = method(request, metadata=self._metadata)
         try:
-            while isinstance(event := await wait_for(call.read(), _SILENCE_MAX), v1.SubscribeToShardEvent):
+            while isinstance(event := await wait_for(call.read(), _SILENCE_MAX), v1.WatchShardsEvent):
                 yield event
         except grpc.aio.AioRpcError as error:
             raise self._failed(address, call_error(error, address, is_write=False)) from None
@@ -131,16 +143,25 @@ class Transport:
             call.cancel()
 
     async def close(self) -> None:
-        """Closes the producers and consumers, then the connections. Raises the first error of any of them."""
-        try:
-            closed = await asyncio.gather(*(handle.close() for handle in self.handles), return_exceptions=True)
-        finally:
-            self._closed = True
-            while self._channels:
-                await self._channels.popitem()[1].close(None)
+        """Closes the producers and consumers, then the connections. Raises the first error of any of them.
+
+        If it is cancelled, the connections stay open for the records that are still on their way.
+        """
+        closed = await asyncio.gather(*(handle.close() for handle in self.handles), return_exceptions=True)
+        self._closed = True
+        while self._channels:
+            channel = self._channels.popitem()[1]
+            _fork.note_closed(channel)
+            await channel.close(None)
         for error in closed:
             if error is not None:
                 raise error
+
+    def _is_connected(self, address: str) -> bool:
+        """Whether it is an endpoint with a connection. If there is none yet, one is begun."""
+        if address not in self.settings.addresses:
+            return False
+        return self._channel(address).get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY
 
     async def _connect(self, address: str, timeout: float) -> grpc.aio.Channel:
         """Returns a connected channel. gRPC's errors do not say whether a request was sent; before this, none is."""
@@ -156,19 +177,23 @@ class Transport:
         return channel
 
     def _channel(self, address: str) -> grpc.aio.Channel:
+        _fork.check()
         if self._closed:
             raise RuntimeError("the client is closed")
         self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("the client belongs to another event loop: create one for each loop")
         if address not in self._channels:
-            if self.settings.ca_pem is None:
-                channel = grpc.aio.insecure_channel(f"dns:///{address}", _CHANNEL_OPTIONS)
-            else:
-                credentials = grpc.ssl_channel_credentials(self.settings.ca_pem)
-                channel = grpc.aio.secure_channel(f"dns:///{address}", credentials, _CHANNEL_OPTIONS)
-            self._channels[address] = channel
+            with _threads.native_grpc_poller():
+                self._channels[address] = self._open_channel(address)
+            _fork.note_opened(self._channels[address])
         return self._channels[address]
+
+    def _open_channel(self, address: str) -> grpc.aio.Channel:
+        if self.settings.ca_pem is None:
+            return grpc.aio.insecure_channel(f"dns:///{address}", _CHANNEL_OPTIONS)
+        credentials = grpc.ssl_channel_credentials(self.settings.ca_pem)
+        return grpc.aio.secure_channel(f"dns:///{address}", credentials, _CHANNEL_OPTIONS)
 
     def _failed(self, address: str, error: BraidError) -> BraidError:
         """Moves on to the next endpoint if another node may do better."""
