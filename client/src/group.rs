@@ -12,33 +12,37 @@
 //!   session, it knows that it has lost all of them;
 //! - a shard is given back only when nothing of it is being processed.
 //!
-//! Deliberately absent: who gets which shard. The cluster decides that. `transform.rs` stores what is made of the records.
+//! Deliberately absent: who gets which shard. The cluster decides that. `state.rs` has what the application shares with the
+//! background task in `worker.rs`. `transform.rs` stores what is made of the records.
 
 mod leases;
 mod member;
+mod origin;
+mod state;
 mod transform;
 mod worker;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::task::{self, JoinHandle};
-use braid_env::time::Instant;
+use braid_env::time::{self, Instant};
 use braid_env::{random, watch};
 use braid_probe::{Bug, Mark, planted, reachable};
-use braid_stream::{GroupId, SequenceNumber};
+use braid_stream::{GroupId, Offset, SequenceNumber};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::admin::shards::ShardId;
+use crate::caller::Reason;
 use crate::client::Client;
 use crate::consumer::{ConsumerOptions, Event, Item, Out, Position, ShardRecords};
 use crate::error::{Error, ErrorKind};
-use crate::options::{setters, within};
+use crate::options::{setters, some_time, within};
 use crate::stream::StreamHandle;
 pub use leases::{Leases, ShardLease, ShardReader};
 use member::Member;
+use state::{Ending, Held, Progress, Shared};
 use worker::{FETCHES, Worker};
 
 /// The default of [`GroupOptions::max_poll_records`].
@@ -64,6 +68,12 @@ pub struct GroupOptions {
     pub max_poll_records: u32,
     /// Unpack aggregated records, as written by the KPL.
     pub deaggregate: bool,
+    /// If the application does not ask for records for this long, the member leaves its group, and others get its shards. It joins
+    /// again with the next call of [`next`](GroupConsumer::next). `None`, the default: a member that hangs keeps its shards, and
+    /// `braid doctor` names it.
+    pub max_poll_interval: Option<Duration>,
+    /// [`next_event`](GroupConsumer::next_event) also returns [`Event::Assigned`], [`Event::Revoked`] and [`Event::Lost`].
+    pub rebalance_events: bool,
 }
 
 impl Default for GroupOptions {
@@ -75,6 +85,8 @@ impl Default for GroupOptions {
             manual: false,
             max_poll_records: POLL_RECORDS,
             deaggregate: false,
+            max_poll_interval: None,
+            rebalance_events: false,
         }
     }
 }
@@ -86,6 +98,13 @@ impl GroupOptions {
         manual: bool,
         max_poll_records: u32,
         deaggregate: bool,
+        rebalance_events: bool,
+    }
+
+    /// Sets `max_poll_interval`.
+    pub fn max_poll_interval(mut self, interval: Duration) -> Self {
+        self.max_poll_interval = Some(interval);
+        self
     }
 
     /// Sets `member`.
@@ -117,68 +136,21 @@ impl GroupOptions {
 /// ```
 pub struct GroupConsumer {
     items: mpsc::Receiver<Item>,
-    /// What did not fit into the last batch.
+    /// Records that are received and not returned yet.
     rest: Option<ShardRecords>,
     batch_max: usize,
     shared: Arc<Shared>,
+    changes: watch::Receiver<()>,
     /// The batch that the application processes.
     under_way: Option<(ShardId, u64)>,
     /// Its [`extent`].
     extent: (Option<SequenceNumber>, usize),
     manual: bool,
+    rebalance_events: bool,
+    commit_timeout: Duration,
     /// The names of the group and of its stream.
     of: (String, Arc<str>),
     worker: JoinHandle<()>,
-}
-
-struct Shared {
-    state: Mutex<State>,
-    /// Wakes the worker: there is something to say.
-    news: watch::Sender<()>,
-}
-
-#[derive(Copy, Clone, PartialEq, Eq)]
-enum Ending {
-    /// The member gives back its shards.
-    Leaves,
-    /// Its successor gets them.
-    Stops,
-}
-
-struct State {
-    held: BTreeMap<ShardId, Held>,
-    incarnation: Option<u64>,
-    /// The number of the last reading. What an earlier reading of a shard has left in the channel is not returned.
-    readings: u64,
-    session: Duration,
-    /// When the last answered heartbeat was sent.
-    heard: Option<Instant>,
-    /// What was processed in the shards that the member gave up, each with its lease's epoch. If nobody else has had them meanwhile,
-    /// the member goes on from there.
-    given_up: BTreeMap<ShardId, (u64, Progress)>,
-    ending: Option<Ending>,
-    ended: bool,
-}
-
-/// A shard that the member holds.
-struct Held {
-    epoch: u64,
-    reading: u64,
-    /// Processed, and not reported yet.
-    progress: Option<Progress>,
-    /// A batch is with the application: the place after it.
-    returned: Option<Progress>,
-    /// The application has had a batch of this reading. Before that, what it says is about an earlier one.
-    begun: bool,
-    /// The cluster wants the shard back. Nothing more of it is returned, and the member gives it back in any case.
-    asked: bool,
-    task: JoinHandle<()>,
-}
-
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-struct Progress {
-    after: Option<SequenceNumber>,
-    finished: bool,
 }
 
 /// A batch with the application that counts as processed only if this says so. Otherwise, the member reads the shard again from its
@@ -196,12 +168,6 @@ impl Drop for Unfinished {
             state.give_up(shard);
             self.shared.news.send_replace(()); // the next heartbeat begins with it anew
         }
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
@@ -230,18 +196,14 @@ impl GroupConsumer {
         reading.deaggregate = options.deaggregate;
         reading.check()?;
         let batch_max = options.max_poll_records as usize;
-        let (manual, (news, woken)) = (options.manual, watch::channel(()));
-        let state = State {
-            held: BTreeMap::new(),
-            incarnation: None,
-            readings: 0,
-            session: options.session,
-            heard: None,
-            given_up: BTreeMap::new(),
-            ending: None,
-            ended: false,
-        };
-        let shared = Arc::new(Shared { state: Mutex::new(state), news });
+        let manual = options.manual;
+        let rebalance_events = options.rebalance_events;
+        if let Some(interval) = options.max_poll_interval {
+            some_time("max_poll_interval", interval)?;
+        }
+        let commit_timeout = member.client.options().call_timeout;
+        let shared = Arc::new(Shared::new(options.session));
+        let woken = shared.news.subscribe();
         let (out, items) = Out::new(BUFFERED, None);
         let mut worker = Worker {
             member,
@@ -257,10 +219,13 @@ impl GroupConsumer {
             items,
             rest: None,
             batch_max,
+            changes: shared.changes.subscribe(),
             shared,
             under_way: None,
             extent: (None, 0),
             manual,
+            rebalance_events,
+            commit_timeout,
             of,
             worker,
         })
@@ -275,7 +240,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// Final: a newer member has taken this one's name ([`MemberFenced`](crate::Reason::MemberFenced)), the stream was deleted, or a shard
-    /// can't be read for a reason that no retry can help.
+    /// can't be read for a reason that no retry can help. The member leaves its group.
     pub async fn next(&mut self) -> Result<ShardRecords, Error> {
         loop {
             if let Event::Records(batch) = self.next_event().await? {
@@ -286,60 +251,133 @@ impl GroupConsumer {
 
     /// Like [`next`](GroupConsumer::next), but also returns [`Event::Interrupted`] for each shard that can't be read for some seconds.
     /// Its error names the shard and the cause: [`Damaged`](crate::Reason::Damaged) for a lost object. [`Event::Resumed`] follows,
-    /// unless the member loses that shard first. Cancel-safe.
+    /// unless the member loses that shard first. With [`GroupOptions::rebalance_events`], it also says when shards come and go.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// Same as `next`.
     pub async fn next_event(&mut self) -> Result<Event, Error> {
         self.done();
+        let shared = self.shared.clone();
+        let _polling = shared.begin_poll();
         loop {
-            let batch = match self.rest.take() {
-                Some(rest) => rest,
-                None => match self.items.recv().await {
-                    Some(Ok(Event::Records(batch))) => batch,
-                    Some(Ok(event)) => return Ok(event),
-                    Some(Err(error)) => return Err(error),
-                    None => return Err(Error::new(ErrorKind::Closed, "the member has left its group")),
-                },
-            };
-            let reading = batch.reading;
-            let mut state = self.shared.lock();
-            state.give_up_if_silent();
-            let held = state.held.get_mut(&batch.shard);
-            let is_current = |held: &Held| held.reading == reading || planted(Bug::OldReadingReturned);
-            let Some(held) = held.filter(|held| is_current(held) && !held.asked) else {
-                reachable!(Mark::LostShardsBatch);
-                continue; // the shard has another reader, or will have one
-            };
-            let (batch, rest) = divided(batch, self.batch_max);
-            self.rest = rest;
-            held.begun = true;
-            let last = batch.records.last().map(|record| record.sequence_number);
-            let before = held.progress.and_then(|it| it.after);
-            held.returned = Some(Progress { after: last.or(before), finished: batch.end_of_shard });
-            if planted(Bug::ProgressBeforeDone) && !self.manual {
-                held.progress = held.returned;
+            if let Some(event) = self.take_ready() {
+                return Ok(event);
             }
-            self.under_way = Some((batch.shard, reading));
-            self.extent = extent(&batch);
-            return Ok(Event::Records(batch));
+            let item = tokio::select! {
+                biased;
+                _ = self.changes.changed(), if self.rebalance_events => continue,
+                item = self.items.recv() => item,
+            };
+            match item {
+                Some(Ok(Event::Records(batch))) => self.rest = Some(batch),
+                Some(Ok(event)) => return Ok(event),
+                Some(Err(error)) => return Err(self.fail(error)),
+                None => return Err(Error::new(ErrorKind::Closed, "the member has left its group")),
+            }
         }
+    }
+
+    /// The event that needs no waiting: a change of the member's shards, or else the records that it has received.
+    fn take_ready(&mut self) -> Option<Event> {
+        let mut state = self.shared.lock();
+        state.give_up_if_silent();
+        if self.rebalance_events
+            && let Some(event) = self.shared.next_rebalance(&mut state)
+        {
+            return Some(event);
+        }
+        let batch = self.rest.take()?;
+        let reading = batch.reading;
+        let held = state.held.get_mut(&batch.shard);
+        let is_current = |held: &Held| held.reading == reading || planted(Bug::OldReadingReturned);
+        let Some(held) = held.filter(|held| is_current(held) && !held.asked) else {
+            reachable!(Mark::LostShardsBatch);
+            return None; // the shard has another reader, or will have one
+        };
+        let (batch, rest) = divided(batch, self.batch_max);
+        self.rest = rest;
+        held.begun = true;
+        let last = batch.records.last().map(|record| record.sequence_number);
+        let before = held.progress.and_then(|it| it.after);
+        held.returned = Some(Progress { after: last.or(before), finished: batch.end_of_shard });
+        if planted(Bug::ProgressBeforeDone) && !self.manual {
+            held.progress = held.returned;
+        }
+        self.under_way = Some((batch.shard, reading));
+        self.extent = extent(&batch);
+        Some(Event::Records(batch))
+    }
+
+    /// Leaves the group. Otherwise a failed member that the application keeps would keep its shards, and even get new ones.
+    fn fail(&self, error: Error) -> Error {
+        let mut state = self.shared.lock();
+        state.give_up_all();
+        state.failure.get_or_insert_with(|| error.clone());
+        state.ending = Some(Ending::Leaves);
+        self.shared.news.send_replace(());
+        error
     }
 
     /// Says that the last batch is processed, without waiting for another one.
     pub fn done(&mut self) {
         let Some((shard, reading)) = self.under_way.take() else { return };
         let mut state = self.shared.lock();
-        let Some(held) = state.held.get_mut(&shard).filter(|held| held.reading == reading) else { return };
+        let Some(held) = state.held.get_mut(&shard).filter(|held| held.reading == reading) else {
+            if !self.manual {
+                state.uncommitted = Some(shard);
+            }
+            return;
+        };
         let returned = held.returned.take();
         if !self.manual {
             held.progress = returned.or(held.progress);
         }
-        let urgent = held.asked || held.progress.is_some_and(|it| it.finished);
-        drop(state);
-        if urgent {
+        if held.is_urgent() {
             self.shared.news.send_replace(());
         }
+        if held.is_over() {
+            state.has_notices = true;
+        }
+    }
+
+    /// Waits until the cluster has stored what is processed: all batches so far, including the last one. With
+    /// [`GroupOptions::manual`], it stores only what [`processed`](GroupConsumer::processed) has named.
+    ///
+    /// Cancel-safe: if it is dropped, the member still commits in the background.
+    ///
+    /// # Errors
+    /// [`LeaseLost`](Reason::LeaseLost): since the last commit, the member has lost a shard before its position was stored. Those
+    /// records may come again; the other shards are committed. `TimedOut`: no node confirmed it within the client's `call_timeout`.
+    /// The member goes on after both. If it has ended with an error, that error.
+    pub async fn commit(&mut self) -> Result<(), Error> {
+        if !self.manual {
+            self.done();
+        }
+        let deadline = Instant::now() + self.commit_timeout;
+        self.shared.news.send_replace(());
+        loop {
+            if let Some(outcome) = self.commit_outcome() {
+                return outcome;
+            }
+            if time::timeout_at(deadline, self.changes.changed()).await.is_err() {
+                let message = format!("no node has confirmed the commit in {:?}", self.commit_timeout);
+                return Err(Error::new(ErrorKind::TimedOut, message).not_done(false));
+            }
+        }
+    }
+
+    fn commit_outcome(&self) -> Option<Result<(), Error>> {
+        let mut state = self.shared.lock();
+        if let Some(failure) = &state.failure {
+            return Some(Err(failure.clone().not_done(false)));
+        }
+        if state.has_unstored_position() {
+            return None;
+        }
+        let Some(shard) = state.uncommitted.take() else { return Some(Ok(())) };
+        let message = format!("the member has lost {shard}, so its uncommitted records may come again");
+        Some(Err(Error::refused(Reason::LeaseLost, message).of_shard(shard).not_done(false)))
     }
 
     /// Says that only the first `count` records of the last batch are processed. The others come again: from
@@ -372,7 +410,7 @@ impl GroupConsumer {
     }
 
     /// With [`GroupOptions::manual`]: everything up to this record of the shard is processed, including all records of
-    /// its aggregate. Ignored if the member has lost the shard.
+    /// its aggregate. If the member has lost the shard, the next [`commit`](GroupConsumer::commit) fails.
     pub fn processed(&self, shard: ShardId, record: SequenceNumber) {
         let finished = |before: Option<Progress>| before.is_some_and(|it| it.finished);
         self.report(shard, |before| Progress { after: Some(record), finished: finished(before) });
@@ -382,12 +420,15 @@ impl GroupConsumer {
     /// shards that follow it begin now.
     pub fn finished(&self, shard: ShardId) {
         self.report(shard, |before| Progress { after: before.and_then(|it| it.after), finished: true });
+        self.shared.lock().has_notices = true;
         self.shared.news.send_replace(());
     }
 
     fn report(&self, shard: ShardId, progress: impl FnOnce(Option<Progress>) -> Progress) {
-        if let Some(held) = self.shared.lock().held.get_mut(&shard).filter(|held| held.begun) {
-            held.progress = Some(progress(held.progress));
+        let mut state = self.shared.lock();
+        match state.held.get_mut(&shard).filter(|held| held.begun) {
+            Some(held) => held.progress = Some(progress(held.progress)),
+            None => state.uncommitted = Some(shard),
         }
     }
 
@@ -432,7 +473,7 @@ impl GroupConsumer {
     }
 
     async fn end(self, how: Ending) {
-        self.shared.lock().ending = Some(how);
+        self.shared.lock().ending.get_or_insert(how);
         self.shared.news.send_replace(());
         let GroupConsumer { items, worker, .. } = self;
         drop(items);
@@ -446,12 +487,6 @@ impl fmt::Debug for GroupConsumer {
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while locked")
-    }
-}
-
 /// A shard that the cluster gives to the member.
 pub(crate) struct Lease {
     pub shard: ShardId,
@@ -459,6 +494,8 @@ pub(crate) struct Lease {
     pub position: Position,
     pub group: Option<GroupId>,
     pub release: bool,
+    /// The offset of the first record that the group has not processed, if the cluster knows it.
+    pub next_offset: Option<Offset>,
 }
 
 /// A batch's first sequence number and its length, which tell it from the other batches of its shard.
@@ -481,30 +518,6 @@ fn divided(mut batch: ShardRecords, most: usize) -> (ShardRecords, Option<ShardR
         reading: batch.reading,
     };
     (batch, Some(rest))
-}
-
-impl State {
-    fn is_ending(&self) -> bool {
-        self.ending.is_some()
-    }
-
-    /// After a session without an answer, others have the shards.
-    fn give_up_if_silent(&mut self) {
-        if self.heard.is_some_and(|heard| heard.elapsed() >= self.session) {
-            reachable!(Mark::SessionLost);
-            self.heard = None;
-            while let Some(shard) = self.held.keys().next().copied() {
-                self.give_up(shard);
-            }
-        }
-    }
-
-    /// Ends the shard's reading. What was processed and not reported yet is remembered.
-    fn give_up(&mut self, shard: ShardId) {
-        if let Some(held) = self.held.remove(&shard) {
-            self.given_up.extend(held.progress.map(|progress| (shard, (held.epoch, progress))));
-        }
-    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,8 @@
 
 // The client's own tests build larger clusters from these, and inject faults. They are not part of the API.
 #[doc(hidden)]
+pub mod group;
+#[doc(hidden)]
 pub mod model;
 #[doc(hidden)]
 pub mod node;

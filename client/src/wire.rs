@@ -373,7 +373,8 @@ pub(crate) fn lease(it: v1::ShardLease) -> Result<Lease, Unreadable> {
         other => return Err(Unreadable(format!("a lease that begins at {}", other.as_str_name()))),
     };
     let group = Some(GroupId(it.group)).filter(|group| *group != GroupId::CATALOG);
-    Ok(Lease { shard: shard_id(&it.shard_id)?, epoch: it.epoch, position, group, release: it.release })
+    let next_offset = it.next_offset.map(Offset);
+    Ok(Lease { shard: shard_id(&it.shard_id)?, epoch: it.epoch, position, group, release: it.release, next_offset })
 }
 
 pub(crate) fn consumer_group(it: v1::ConsumerGroupDescription) -> Result<ConsumerGroup, Unreadable> {

@@ -4,6 +4,7 @@
 //! gaps are counted. Offsets are dense, so a record that was trimmed before it could be read leaves a visible gap.
 
 use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::{Offset, SequenceNumber};
@@ -15,7 +16,12 @@ pub(crate) struct Cursor {
     position: Position,
     /// The offset of the next record, if known.
     next: Option<Offset>,
+    origin: Option<Origin>,
 }
+
+/// The offset at which a consumer group began to read a shard in which it has committed nothing. The lease names it, or else the
+/// first read sets it. Records between it and a later first read are missed.
+pub(crate) type Origin = Arc<OnceLock<Offset>>;
 
 /// Records in order, and the number of records before them that were trimmed unread.
 pub(crate) struct Accepted {
@@ -25,18 +31,22 @@ pub(crate) struct Accepted {
 
 impl Cursor {
     pub fn new(position: Position) -> Cursor {
+        Cursor::with_origin(position, None)
+    }
+
+    pub fn with_origin(position: Position, origin: Option<Origin>) -> Cursor {
         let next = match position {
             Position::AtSequence(at) => Some(at.offset),
             Position::AfterSequence(at) => Some(behind(at)),
             Position::TrimHorizon | Position::Latest | Position::AtTimestamp(_) => None,
         };
-        Cursor { position, next }
+        Cursor { position, next, origin }
     }
 
     /// Passes over lost records that a node has named. Returns how many records are newly missed.
     pub fn skip(&mut self, gap: Option<Range<Offset>>) -> u64 {
         let Some(gap) = gap else { return 0 };
-        let next = self.next.unwrap_or(gap.start);
+        let next = self.expected(gap.start);
         self.next = Some(next.max(gap.end));
         gap.end.0.saturating_sub(next.0)
     }
@@ -46,7 +56,7 @@ impl Cursor {
         let mut missed = 0;
         given.retain(|record| {
             let number = record.sequence_number;
-            let expected = self.next.unwrap_or(number.offset);
+            let expected = self.expected(number.offset);
             if number.offset < expected {
                 reachable!(Mark::ConsumerDropsRepeat);
                 return false;
@@ -68,6 +78,7 @@ impl Cursor {
             if self.position == Position::Latest && !planted(Bug::LatestNotAnchored) {
                 self.position = Position::TrimHorizon;
             }
+            self.origin_or(Offset::ZERO);
             return;
         };
         // Never move back: the node may name the last record before those already delivered.
@@ -75,8 +86,18 @@ impl Cursor {
             self.position = Position::AfterSequence(number);
             // The node skipped the offsets up to this one, because of a start time or `Latest`. If `next` is lower, the
             // records between count as missed when the next record arrives.
-            self.next = self.next.or(Some(behind(number)));
+            self.next = Some(self.expected(behind(number)));
         }
+    }
+
+    /// The offset that should come next, when a node continues at `offset`.
+    fn expected(&self, offset: Offset) -> Offset {
+        self.next.unwrap_or_else(|| offset.min(self.origin_or(offset)))
+    }
+
+    /// The origin. If this is the group's first read, `offset` becomes the origin.
+    fn origin_or(&self, offset: Offset) -> Offset {
+        self.origin.as_ref().map_or(offset, |origin| *origin.get_or_init(|| offset))
     }
 
     /// The number of records that were trimmed after the last delivered one. For the end of a shard, where no record follows.
@@ -155,6 +176,18 @@ mod tests {
         assert_eq!(after.accept(records(&[4, 5])).records.len(), 1);
         let mut at = Cursor::new(Position::AtSequence(number(4)));
         assert_eq!(at.accept(records(&[6])).missed, 2);
+    }
+
+    #[test]
+    fn the_first_read_sets_the_origin_and_a_later_one_counts_from_there() {
+        let origin = Origin::default();
+        let cursor = || Cursor::with_origin(Position::TrimHorizon, Some(origin.clone()));
+        assert_eq!(cursor().accept(records(&[5, 6])).missed, 0);
+        assert_eq!(origin.get(), Some(&Offset(5)));
+        let mut later = cursor();
+        later.continue_after(Some(number(8)));
+        assert_eq!(later.accept(records(&[9])).missed, 4);
+        assert_eq!(cursor().accept(records(&[3])).records.len(), 1, "an origin hides no record");
     }
 
     #[test]

@@ -46,7 +46,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, some_time, within};
 pub use checkpoint::Checkpoint;
-pub(crate) use cursor::Cursor;
+pub(crate) use cursor::{Cursor, Origin};
 pub(crate) use lineage::ChildShard;
 use lineage::{Lineage, Start, UnknownShard};
 pub(crate) use out::{Item, Out};
@@ -249,7 +249,7 @@ pub struct ShardRecords {
     /// The age of the newest of these records when the node answered. Zero at the tip.
     pub behind_latest: Duration,
     /// Number of records before these that were trimmed before they could be read, or whose loss an operator has accepted.
-    /// Unknown, and not counted, if a shard was forgotten as a whole, or trimmed before its reading began.
+    /// Unknown, and not counted, if a shard was forgotten as a whole, or trimmed before the consumer or its group first read it.
     pub missed: u64,
     /// The shard is closed and read to its end. Its children follow.
     pub end_of_shard: bool,
@@ -273,6 +273,14 @@ pub enum Event {
     Resumed,
     /// Everything has been returned that was in the stream when the consumer was opened. Comes once.
     CaughtUp,
+    /// The member has got these shards. Their records follow. Only with
+    /// [`GroupOptions::rebalance_events`](crate::GroupOptions::rebalance_events), as are the next two.
+    Assigned(Vec<ShardId>),
+    /// The member gives these shards back when the application asks for the next event: another member needs them, or they are
+    /// finished. Until then it can [`commit`](crate::GroupConsumer::commit), but the other member waits only 30 s.
+    Revoked(Vec<ShardId>),
+    /// Other members may have these shards already, and process again what was not committed.
+    Lost(Vec<ShardId>),
 }
 
 /// A consumer of one stream: a [`Stream`] of records, from all shards or some of them. Dropping it stops all reads.
@@ -409,13 +417,13 @@ pub(crate) async fn read_shard(
     client: Client,
     stream: Arc<str>,
     (shard, group): (ShardId, Option<GroupId>),
-    position: Position,
+    cursor: Cursor,
     options: Arc<ConsumerOptions>,
     fetches: Arc<Semaphore>,
     out: Out,
 ) {
-    let start = Start { shard, group, position };
-    let reader = Reader::new(client, stream, start, options, fetches, out.clone(), None);
+    let start = Start { shard, group, position: cursor.position() };
+    let reader = Reader::new(client, stream, start, options, fetches, out.clone(), None).with_cursor(cursor);
     let last = match AssertUnwindSafe(reader.run()).catch_unwind().await {
         Ok(End::Reached(_) | End::Dropped) => return,
         // All of it is past retention: its children may begin.

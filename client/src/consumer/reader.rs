@@ -11,6 +11,7 @@ use braid_env::{random, time};
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_proto::v1;
 use braid_stream::GroupId;
+use braid_stream::limits::GET_BYTES_MAX;
 use tokio::sync::{Semaphore, oneshot};
 use tracing::{Instrument, debug, debug_span};
 
@@ -105,6 +106,10 @@ impl Reader {
             recovered: false,
             at_tip: false,
         }
+    }
+
+    pub fn with_cursor(self, cursor: Cursor) -> Reader {
+        Reader { cursor, ..self }
     }
 
     /// Reads the shard until its end, or until it has to stop.
@@ -251,7 +256,7 @@ impl Reader {
             };
             self.is_positioned(self.cursor.position());
             let (limit, reader) = (self.options.max_poll_records, self.options.name.clone());
-            let request = v1::GetRecordsRequest { shard_iterator: iterator, limit, reader, max_bytes: 0 };
+            let request = v1::GetRecordsRequest { shard_iterator: iterator, limit, reader, max_bytes: GET_BYTES_MAX };
             // Hold the permit until the records are handed over: it limits memory.
             let fetches = Arc::clone(&self.fetches);
             let permit = fetches.acquire_owned().await.expect("never closed");

@@ -65,11 +65,16 @@ impl StreamHandle {
     /// Cancel-safe: if it is dropped, the member's session ends by itself.
     ///
     /// # Errors
-    /// `InvalidArgument`: an option is out of bounds, or `max_poll_records` was changed. Refused: no such stream, or the cluster's
-    /// feature level is below 7.
+    /// `InvalidArgument`: an option is out of bounds, or `max_poll_records`, `max_poll_interval` or `rebalance_events` was changed.
+    /// Refused: no such stream, or the cluster's feature level is below 7.
     pub async fn leases(&self, group: &str, options: GroupOptions) -> Result<Leases, Error> {
         if options.max_poll_records != POLL_RECORDS {
             let message = "max_poll_records does not apply to leases: each read has its own limit in bytes";
+            return Err(Error::new(ErrorKind::InvalidArgument, message));
+        }
+        if options.max_poll_interval.is_some() || options.rebalance_events {
+            let message =
+                "max_poll_interval and rebalance_events do not apply to leases: each lease says when it is recalled";
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
         let member = Arc::new(Member::new(self.client.clone(), self.name(), group, options)?);

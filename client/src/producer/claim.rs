@@ -1,9 +1,10 @@
-//! How a put gets its outcome: the application holds a [`PutFuture`], and the producer a [`Claim`].
+//! How a put gets its outcome: the application holds a [`PutFuture`] or gives a [`Callback`], and the producer a [`Claim`].
 //!
 //! The first record of a run has a channel of its own, and its followers share one. If the run is split, that channel brings each
 //! follower a new one.
 
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
@@ -25,9 +26,17 @@ pub(super) struct Claim {
 }
 
 pub(super) struct Reply {
-    first: oneshot::Sender<Outcome>,
+    first: Recipient,
     followers: Option<SharedReply>,
 }
+
+enum Recipient {
+    Future(oneshot::Sender<Outcome>),
+    Callback(Callback),
+}
+
+/// The application's function for a record's outcome. It is called once, at the latest when this is dropped.
+pub(super) struct Callback(Option<Box<dyn FnOnce(Outcome) + Send>>);
 
 /// Dropping it wakes the followers.
 struct SharedReply {
@@ -55,7 +64,12 @@ enum RunOutcome {
 impl Claim {
     pub fn new(share: OwnedSemaphorePermit, place: Place) -> (Claim, PutFuture) {
         let (first, outcome) = oneshot::channel();
-        (Claim { reply: Reply { first, followers: None }, share, place }, PutFuture(Awaited::Own(outcome)))
+        let reply = Reply { first: Recipient::Future(first), followers: None };
+        (Claim { reply, share, place }, PutFuture(Awaited::Own(outcome)))
+    }
+
+    pub fn with_callback(share: OwnedSemaphorePermit, place: Place, callback: Callback) -> Claim {
+        Claim { reply: Reply { first: Recipient::Callback(callback), followers: None }, share, place }
     }
 
     /// Adds a follower, whose place is in the same gate.
@@ -90,9 +104,34 @@ impl Reply {
     /// Does nothing for puts whose futures are dropped.
     pub fn send(self, outcome: Outcome) {
         let ack = outcome.as_ref().ok().copied();
-        let _ = self.first.send(outcome);
+        match self.first {
+            Recipient::Future(sender) => drop(sender.send(outcome)),
+            Recipient::Callback(mut callback) => callback.call(outcome),
+        }
         if let Some(followers) = self.followers {
             followers.send(RunOutcome::Acked(ack.expect("a run is split before it fails")));
+        }
+    }
+}
+
+impl Callback {
+    pub fn new(function: impl FnOnce(Outcome) + Send + 'static) -> Callback {
+        Callback(Some(Box::new(function)))
+    }
+
+    /// A panic must not end the producer's task, with the records of others in it.
+    pub fn call(&mut self, outcome: Outcome) {
+        let Some(function) = self.0.take() else { return };
+        if catch_unwind(AssertUnwindSafe(|| function(outcome))).is_err() {
+            tracing::error!("a delivery callback has panicked");
+        }
+    }
+}
+
+impl Drop for Callback {
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            self.call(Err(task_ended()));
         }
     }
 }

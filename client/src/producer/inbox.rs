@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::coop::cooperative;
 
 use super::bulk::Chunk;
-use super::claim::{Claim, PutFuture};
+use super::claim::{Callback, Claim, PutFuture};
 use super::closed;
 use super::gates::Place;
 use super::pending::{Pending, RunLimits};
@@ -82,6 +82,25 @@ impl Sender {
         let future = state.put(record, now, share, place);
         wake_if_due(state);
         future
+    }
+
+    /// The record begins a run, because only a run's first record has a reply of its own.
+    pub fn put_with_callback(
+        &self,
+        record: PutRecord,
+        share: OwnedSemaphorePermit,
+        place: Place,
+        mut callback: Callback,
+    ) {
+        let now = Instant::now();
+        let mut state = self.0.lock();
+        if self.is_closed() {
+            drop(state);
+            return callback.call(Err(PutFailed::new(record, closed())));
+        }
+        state.count_put(&record, now, &place);
+        state.begin_run(Pending::new(record, now, Claim::with_callback(share, place, callback)));
+        wake_if_due(state);
     }
 
     /// Returns the chunk if the inbox is closed.
@@ -184,21 +203,30 @@ impl Inbox {
 
 impl State {
     fn put(&mut self, record: PutRecord, now: Instant, share: OwnedSemaphorePermit, place: Place) -> PutFuture {
+        self.count_put(&record, now, &place);
+        if let Some(last) = self.open_runs.get(&place.shard())
+            && let Message::Put(run) = &mut self.messages[*last]
+            && run.try_extend(place.range(), &record, now, &self.limits)
+        {
+            return run.token.extend(share, place);
+        }
+        let (claim, future) = Claim::new(share, place);
+        self.begin_run(Pending::new(record, now, claim));
+        future
+    }
+
+    /// Counts a put, and closes all runs if the routes have changed.
+    fn count_put(&mut self, record: &PutRecord, now: Instant, place: &Place) {
         let (records, bytes, _) = self.puts.unwrap_or((0, 0, now));
         self.puts = Some((records + 1, bytes + record.size() as u64, now));
         if mem::replace(&mut self.generation, place.generation()) != place.generation() {
             self.open_runs.clear();
         }
-        let last = self.open_runs.entry(place.shard()).or_insert(self.messages.len());
-        if let Some(Message::Put(run)) = self.messages.get_mut(*last)
-            && run.try_extend(place.range(), &record, now, &self.limits)
-        {
-            return run.token.extend(share, place);
-        }
-        *last = self.messages.len();
-        let (claim, future) = Claim::new(share, place);
-        self.messages.push(Message::Put(Pending::new(record, now, claim)));
-        future
+    }
+
+    fn begin_run(&mut self, run: Pending<Claim>) {
+        self.open_runs.insert(run.token.place.shard(), self.messages.len());
+        self.messages.push(Message::Put(run));
     }
 
     /// Adds a message that no put overtakes.

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::task;
-use braid_env::time::Instant;
+use braid_env::time::{self, Instant};
 use braid_stream::name::PartitionKey;
 use braid_stream::{HashKey, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -44,6 +44,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, some_time, within};
 pub use bulk::{PutAllFailed, PutAllFuture};
+use claim::Callback;
 pub use claim::PutFuture;
 use gates::{Gates, Place};
 pub use import::Import;
@@ -310,6 +311,27 @@ impl Producer {
         }
     }
 
+    /// Like [`put`](Producer::put), but waits for at most `limit`.
+    ///
+    /// Not cancel-safe, as `put`.
+    ///
+    /// # Errors
+    /// Those of `put`, and `TimedOut`. If there was no room in time, the record is refused. Otherwise its outcome is unknown: the
+    /// producer still tries to store it, until its delivery timeout.
+    pub async fn put_within(&self, record: PutRecord, limit: Duration) -> Result<Ack, PutFailed> {
+        let deadline = Instant::now() + limit;
+        let timed_out = |what| Error::new(ErrorKind::TimedOut, format!("the record had no {what} within {limit:?}"));
+        let permit = match time::timeout_at(deadline, self.reserve(&record)).await {
+            Ok(Ok(permit)) => permit,
+            Ok(Err(error)) => return Err(PutFailed::new(record, error)),
+            Err(_) => return Err(PutFailed::new(record, timed_out("room in the producer"))),
+        };
+        match time::timeout_at(deadline, permit.put(record.clone())).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(PutFailed::new(record, timed_out("outcome").not_done(false))),
+        }
+    }
+
     /// Waits until there is room for a record. So a writer that is faster than a shard is slowed down to the shard's
     /// rate. Then [`Permit::put`] takes the record at once. Records that are put one after the other keep their order.
     ///
@@ -358,6 +380,16 @@ impl Producer {
         self.inbox.flush(done);
         // An error means that the worker has ended, and all its records with it.
         let _ = wait.await;
+    }
+
+    /// Like [`flush`](Producer::flush), but waits for at most `limit`. Cancel-safe.
+    ///
+    /// # Errors
+    /// `TimedOut`: some records have no outcome yet. The producer goes on with them.
+    pub async fn flush_within(&self, limit: Duration) -> Result<(), Error> {
+        time::timeout(limit, self.flush()).await.map_err(|_| {
+            Error::new(ErrorKind::TimedOut, format!("some records had no outcome within {limit:?}")).not_done(false)
+        })
     }
 
     /// Accepts no more puts, on any clone, and waits until every put has its outcome. Returns the number of each
@@ -418,12 +450,35 @@ impl Permit<'_> {
     ///
     /// A record with another key, or a larger one, is refused as `InvalidArgument`.
     pub fn put(self, record: PutRecord) -> PutFuture {
+        match self.check(&record) {
+            Ok(()) => self.inbox.put(record, self.share, self.place),
+            Err(error) => PutFuture::failed(PutFailed::new(record, error)),
+        }
+    }
+
+    /// Like [`put`](Permit::put), but calls `on_delivery` with the outcome, exactly once. [`flush`](Producer::flush) and
+    /// [`close`](Producer::close) return only after that call.
+    ///
+    /// The callback runs in the producer's task, so it must not block. If the record is refused at once, it runs in this call.
+    /// A panic in it is logged, and the producer goes on.
+    pub fn put_with_callback(
+        self,
+        record: PutRecord,
+        on_delivery: impl FnOnce(Result<Ack, PutFailed>) + Send + 'static,
+    ) {
+        let mut callback = Callback::new(on_delivery);
+        match self.check(&record) {
+            Ok(()) => self.inbox.put_with_callback(record, self.share, self.place, callback),
+            Err(error) => callback.call(Err(PutFailed::new(record, error))),
+        }
+    }
+
+    fn check(&self, record: &PutRecord) -> Result<(), Error> {
         // With an explicit hash key, equal hashes say nothing about the partition key.
         if record.hash() != self.hash || record.size() > self.bytes || PartitionKey::check_text(&record.key).is_err() {
-            let why = "the room was reserved for another record";
-            return PutFuture::failed(PutFailed::new(record, Error::new(ErrorKind::InvalidArgument, why)));
+            return Err(Error::new(ErrorKind::InvalidArgument, "the room was reserved for another record"));
         }
-        self.inbox.put(record, self.share, self.place)
+        Ok(())
     }
 }
 

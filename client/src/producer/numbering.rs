@@ -16,7 +16,7 @@ use braid_stream::{GroupId, HashKey, HashRange};
 
 use super::calls::{self, FALLBACK, is_unsupported};
 use super::import::History;
-use super::run::is_passing;
+use super::run::is_retryable;
 use super::slices;
 use crate::caller::{Effect, Failure, Reason, Repeat, backoff};
 use crate::client::Client;
@@ -180,7 +180,7 @@ impl Numbering {
                 // It is being opened again now.
                 (_, Reason::ProducerFenced) if self.state().opening => next = Next::Again { after, in_doubt },
                 (v1::Outcome::Refused, _) if !in_doubt => {}
-                (v1::Outcome::Refused, _) if is_passing(reason) => next = Next::Again { after, in_doubt },
+                (v1::Outcome::Refused, _) if is_retryable(result) => next = Next::Again { after, in_doubt },
                 // The shard has looked for the record, and the fence also stops an earlier attempt that is still on its way.
                 (v1::Outcome::Refused, Reason::ProducerFenced) => {}
                 // Any other refusal says nothing about the earlier attempt: the stream may be being deleted, for example.

@@ -476,16 +476,25 @@ pub(super) fn verdict_on(result: v1::PutRecordsResultEntry) -> Verdict {
         },
         v1::Outcome::Refused => {
             let retry_after = Duration::from_millis(result.retry_after_ms.into());
-            Verdict::Refused(Error::refused(reason, result.error_message).retry(is_passing(reason), retry_after))
+            let retryable = is_retryable(&result);
+            Verdict::Refused(Error::refused(reason, result.error_message).retry(retryable, retry_after))
         }
         v1::Outcome::Unknown | v1::Outcome::Unspecified => {
-            Verdict::Unknown(Error::refused(reason, result.error_message).not_done(false).retry(true, Duration::ZERO))
+            let retryable = result.retryable.unwrap_or(true);
+            Verdict::Unknown(
+                Error::refused(reason, result.error_message).not_done(false).retry(retryable, Duration::ZERO),
+            )
         }
     }
 }
 
-/// Whether a record refused for this reason may be accepted later.
-pub(super) fn is_passing(reason: Reason) -> bool {
+/// Whether a refused record may be accepted later.
+pub(super) fn is_retryable(result: &v1::PutRecordsResultEntry) -> bool {
+    result.retryable.unwrap_or_else(|| is_passing(Reason::of(result.error_code())))
+}
+
+/// The same by the reason alone, for nodes before version 0.3.0.
+fn is_passing(reason: Reason) -> bool {
     match reason {
         Reason::Throttled
         | Reason::Overloaded

@@ -14,6 +14,7 @@ use prost::{Message, Name};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
+use super::group::FakeGroup;
 use crate::admin::shards::ShardId;
 use crate::producer::PutRecord;
 
@@ -24,6 +25,8 @@ pub enum Fault {
     RefuseAll(Code, Reason),
     /// Records with this partition key are throttled. With `keep_order`, so are later records of their shard.
     Throttle(String),
+    /// Each record is refused for this reason, and with this `retryable`.
+    RefuseEach(Reason, Option<bool>),
     /// The records are appended, but the call fails without saying so.
     LoseAnswer,
     /// The records are appended, then the connection breaks.
@@ -84,8 +87,7 @@ pub struct State {
     pub frozen: Option<usize>,
     /// Heartbeats are refused: the member's access key was revoked.
     pub revoked: bool,
-    /// If set, the group's member has lost its shard, and has it again. Others have processed it up to this offset.
-    pub processed_by_others: Option<usize>,
+    pub group: FakeGroup,
 
     /// The number of records in each PutRecords call.
     pub put_calls: Vec<usize>,
@@ -102,6 +104,8 @@ pub struct FakeShard {
     pub index: u32,
     pub range: HashRange,
     pub records: Vec<Stored>,
+    /// Retention has removed the records before this offset.
+    pub trimmed: usize,
     pub(super) group: u32,
     pub(super) created_s: u64,
     pub(super) closed_s: Option<u64>,
@@ -222,6 +226,7 @@ impl State {
                     error_message: why.to_owned(),
                     leader_address: self.leader_address(shard.group),
                     retry_after_ms: 5,
+                    retryable: Some(true),
                     ..Default::default()
                 });
                 continue;
@@ -282,6 +287,8 @@ impl State {
         if let Some((code, reason)) = self.locked_out {
             return Err(status(code, "locked out", detail(reason)));
         }
+        let missed = shard.trimmed.saturating_sub(from);
+        let from = from + missed;
         let offsets = (from..shard.records.len()).take(limit.min(self.page));
         let records = Vec::from_iter(offsets.map(|offset| shard.record(offset)));
         let next = from + records.len();
@@ -292,7 +299,7 @@ impl State {
             records,
             encoded: None,
             gap: None,
-            missed: 0,
+            missed: missed as u64,
             continuation_sequence_number: shard.continuation(next),
             // This is at least 1 while records are left, because 0 means the tip.
             millis_behind_latest: left as u64,
@@ -367,7 +374,16 @@ impl State {
 impl FakeShard {
     fn new(index: u32, range: HashRange, groups: u32, parents: Vec<u32>) -> FakeShard {
         let group = index % groups + 1;
-        FakeShard { index, range, records: Vec::new(), group, created_s: wall_ms() / 1_000, closed_s: None, parents }
+        FakeShard {
+            index,
+            range,
+            records: Vec::new(),
+            trimmed: 0,
+            group,
+            created_s: wall_ms() / 1_000,
+            closed_s: None,
+            parents,
+        }
     }
 
     pub(super) fn id(&self) -> String {
@@ -383,8 +399,18 @@ impl FakeShard {
             Type::AtSequenceNumber => named().map_err(invalid)?,
             Type::AfterSequenceNumber => named().map_err(invalid)? + 1,
             Type::AtTimestamp => self.records.partition_point(|stored| stored.arrival_ms < position.timestamp_ms),
-            Type::TrimHorizon | Type::Unspecified => 0,
+            Type::TrimHorizon | Type::Unspecified => self.trimmed,
         })
+    }
+
+    /// How many records from the offset `from` on fit into `bytes_max`: at least one.
+    pub(super) fn fitting(&self, from: usize, bytes_max: u64) -> usize {
+        let mut bytes = 0;
+        let fits = |stored: &&Stored| {
+            bytes += stored.record.data().len() as u64;
+            bytes <= bytes_max
+        };
+        self.records.iter().skip(from.max(self.trimmed)).take_while(fits).count().max(1)
     }
 
     /// The sequence number of the last record before the offset `next`. Empty if there is none.

@@ -17,6 +17,9 @@ use super::model::{FakeShard, Fault, Shared, detail, node_id, optional_hash_key,
 /// A real node refuses a PutRecords call with more.
 const PUT_RECORDS_MAX: usize = 500;
 
+/// What GetRecords returns without `max_bytes`.
+const GET_BYTES_DEFAULT: u64 = 3 << 20;
+
 pub struct FakeNode {
     shared: Arc<Shared>,
     /// The index of its address.
@@ -183,6 +186,13 @@ impl Braid for FakeNode {
         match fault {
             None => self.append(&request, None),
             Some(Fault::RefuseAll(code, reason)) => Err(status(code, "refused", detail(reason))),
+            Some(Fault::RefuseEach(reason, retryable)) => {
+                let outcome = v1::Outcome::Refused.into();
+                let result =
+                    v1::PutRecordsResultEntry { outcome, error_code: reason.into(), retryable, ..Default::default() };
+                let records = vec![result; request.records.len()];
+                Ok(Response::new(v1::PutRecordsResponse { failed_record_count: records.len() as u32, records }))
+            }
             Some(Fault::Throttle(key)) => self.append(&request, Some(&key)),
             Some(Fault::LoseAnswer) => {
                 self.append(&request, None)?;
@@ -238,6 +248,8 @@ impl Braid for FakeNode {
         let invalid = || refuse(Reason::IteratorInvalid, "the fake cluster did not make this iterator");
         let (from, shard, stream) = read_iterator(&request.shard_iterator).ok_or_else(invalid)?;
         let limit = if request.limit == 0 { limits::GET_RECORDS_MAX } else { request.limit as usize };
+        let bytes_max = if request.max_bytes == 0 { GET_BYTES_DEFAULT } else { request.max_bytes };
+        let limit = limit.min(state.led_shard(self.node, stream, shard)?.fitting(from, bytes_max));
         let (read, next) = state.read(self.node, stream, shard, from, limit)?;
         Ok(Response::new(v1::GetRecordsResponse {
             records: read.records,
@@ -247,6 +259,17 @@ impl Braid for FakeNode {
             millis_behind_latest: read.millis_behind_latest,
             child_shards: read.child_shards,
         }))
+    }
+
+    async fn fetch_records(&self, request: Request<v1::FetchRecordsRequest>) -> Answer<v1::FetchRecordsResponse> {
+        let request = request.into_inner();
+        let state = self.shared.state();
+        let shard = state.led_shard(self.node, &request.stream_name, &request.shard_id)?;
+        let from = shard.offset(&request.starting_position.unwrap_or_default())?;
+        let limit = if request.max_bytes == 0 { 0 } else { shard.fitting(from, request.max_bytes) };
+        let (event, next) = state.read(self.node, &request.stream_name, &request.shard_id, from, limit)?;
+        let has_more = next < shard.records.len();
+        Ok(Response::new(v1::FetchRecordsResponse { event: Some(event), has_more, ..Default::default() }))
     }
 
     async fn subscribe_to_shard(
@@ -291,16 +314,8 @@ impl Braid for FakeNode {
         if state.revoked {
             return Err(refuse(Reason::PermissionDenied, "the key was revoked"));
         }
-        let shard = &state.stream(&request.get_ref().stream_name)?[0];
-        let (epoch, kind) = match state.processed_by_others {
-            None => (1, v1::ShardIteratorType::TrimHorizon),
-            Some(_) => (2, v1::ShardIteratorType::AfterSequenceNumber),
-        };
-        let sequence_number = state.processed_by_others.map_or_else(String::new, |last| shard.number(last));
-        let start = v1::StartingPosition { r#type: kind.into(), sequence_number, ..Default::default() };
-        let lease =
-            v1::ShardLease { shard_id: shard.id(), epoch, starting_position: Some(start), ..Default::default() };
-        Ok(Response::new(v1::ConsumerGroupHeartbeatResponse { leases: vec![lease], next_ms: 10, ..Default::default() }))
+        let shard = state.stream(&request.get_ref().stream_name)?[0].clone();
+        Ok(Response::new(state.group.heartbeat(request.get_ref(), &shard)))
     }
 
     absent! {
@@ -316,7 +331,6 @@ impl Braid for FakeNode {
         explain_access ExplainAccessRequest ExplainAccessResponse;
         change_attributes ChangeAttributesRequest ChangeAttributesResponse;
         commit_lease CommitLeaseRequest CommitLeaseResponse;
-        fetch_records FetchRecordsRequest FetchRecordsResponse;
         describe_consumer_groups DescribeConsumerGroupsRequest DescribeConsumerGroupsResponse;
         change_consumer_group ChangeConsumerGroupRequest ChangeConsumerGroupResponse;
         describe_attributes DescribeAttributesRequest DescribeAttributesResponse;

@@ -384,6 +384,16 @@ async fn a_consumer_of_some_shards_leaves_the_others_and_their_children() {
 }
 
 #[tokio::test]
+async fn a_poll_returns_more_than_the_default_of_get_records() {
+    let cluster = Cluster::start(1, 1, 1).await;
+    for _ in 0..8 {
+        cluster.append("key", &"x".repeat(1_000_000));
+    }
+    let mut consumer = consumer(&cluster, options(false)).await;
+    assert_eq!(soon(consumer.next()).await.unwrap().unwrap().records.len(), 8);
+}
+
+#[tokio::test]
 async fn a_named_consumer_subscribes_under_its_name() {
     let cluster = Cluster::start(1, 2, 1).await;
     fill(&cluster, 0..10);
@@ -448,7 +458,7 @@ async fn a_member_returns_nothing_that_it_read_before_it_lost_the_shard() {
     cluster.until("more is read than the application takes", |it| it.get_calls > 4).await;
     let heard = {
         let mut state = cluster.state();
-        state.processed_by_others = Some(9);
+        state.group.process_elsewhere(9);
         state.heartbeats
     };
     cluster.until("the member knows that", |it| it.heartbeats > heard + 1).await;

@@ -4,8 +4,10 @@
 
 mod admin;
 mod consume;
+mod delivery;
 mod examples;
 mod fake;
+mod members;
 mod produce;
 mod public_api;
 mod put_all;

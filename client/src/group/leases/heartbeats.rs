@@ -18,6 +18,7 @@ use super::{Inbox, Shared};
 use crate::admin::shards::ShardId;
 use crate::caller::{Reason, backoff};
 use crate::error::Error;
+use crate::group::origin::LeaseOrigin;
 use crate::wire;
 
 /// A member learns of grants and recalls only from its heartbeats, so this bounds how long a shard waits for it.
@@ -43,6 +44,7 @@ pub(super) struct Heartbeats {
 struct Grant {
     epoch: u64,
     status: watch::Sender<Status>,
+    origin: LeaseOrigin,
 }
 
 impl Heartbeats {
@@ -85,8 +87,10 @@ impl Heartbeats {
             let _ = self.expiring(time::timeout(interval, leaving.changed())).await; // either way, it is time for a heartbeat
             time::sleep(INTERVAL_MIN).await;
         }
-        self.granted.clear();
-        let request = v1::ConsumerGroupHeartbeatRequest { leaves: true, ..member.heartbeat(Some(self.incarnation)) };
+        let reports = std::mem::take(&mut self.granted).into_iter().map(|(shard, grant)| grant.report(shard));
+        let progress = reports.filter(|report| report.start_offset.is_some()).collect();
+        let request =
+            v1::ConsumerGroupHeartbeatRequest { progress, leaves: true, ..member.heartbeat(Some(self.incarnation)) };
         if let Err(error) = member.send(request).await {
             debug!(group = member.group, %error, "leaving failed: the session ends by itself");
         }
@@ -107,21 +111,19 @@ impl Heartbeats {
 
     /// Sends a heartbeat, and follows the response. Returns when to send the next one.
     async fn beat(&mut self) -> Result<Duration, Error> {
-        let ended = self.granted.iter().filter(|(_, grant)| *grant.status.borrow() == Status::Lost);
-        let release = |(shard, grant): (&ShardId, &Grant)| v1::ShardProgress {
-            shard_id: shard.to_string(),
-            epoch: grant.epoch,
-            released: true,
-            ..Default::default()
-        };
+        let reports = Vec::from_iter(self.granted.iter().map(|(shard, grant)| grant.report(*shard)));
+        let has_news = |report: &&v1::ShardProgress| report.released || report.start_offset.is_some();
         let request = v1::ConsumerGroupHeartbeatRequest {
-            progress: ended.map(release).collect(),
+            progress: reports.iter().filter(has_news).cloned().collect(),
             metadata_shard_ids: self.offered.iter().map(ShardId::to_string).collect(),
             ..self.shared.member.heartbeat(Some(self.incarnation))
         };
         let sent = Instant::now();
         let response = self.expiring(self.shared.member.send(request)).await?;
         self.renewed = sent;
+        for (grant, report) in self.granted.values_mut().zip(reports) {
+            grant.origin.reported(report.start_offset);
+        }
         self.follow(response.leases)?;
         let interval = Duration::from_millis(response.next_ms.into()).min(INTERVAL_MAX);
         Ok(if self.offered.is_empty() { interval } else { Duration::ZERO })
@@ -146,8 +148,16 @@ impl Heartbeats {
                         .entry(group)
                         .or_insert_with(|| Arc::new(Tips::new(self.shared.member.clone(), group)));
                     let status = watch::channel(if lease.release { Status::Recalled } else { Status::Held }).0;
-                    let granted = ShardLease::new(self.shared.clone(), tips.clone(), &lease, &metadata, status.clone());
-                    self.granted.insert(lease.shard, Grant { epoch: lease.epoch, status });
+                    let origin = LeaseOrigin::new(&lease);
+                    let granted = ShardLease::new(
+                        self.shared.clone(),
+                        tips.clone(),
+                        &lease,
+                        &metadata,
+                        status.clone(),
+                        origin.share(),
+                    );
+                    self.granted.insert(lease.shard, Grant { epoch: lease.epoch, status, origin });
                     self.inbox.lock().expect("no panic while locked").leases.insert(lease.shard, granted);
                     self.deliver.send_replace(());
                 }
@@ -158,6 +168,16 @@ impl Heartbeats {
 }
 
 impl Grant {
+    fn report(&self, shard: ShardId) -> v1::ShardProgress {
+        v1::ShardProgress {
+            shard_id: shard.to_string(),
+            epoch: self.epoch,
+            released: *self.status.borrow() == Status::Lost,
+            start_offset: self.origin.to_report(),
+            ..Default::default()
+        }
+    }
+
     fn recall(&self) {
         self.status.send_if_modified(|status| status.advance(Status::Recalled));
     }

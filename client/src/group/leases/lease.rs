@@ -16,7 +16,7 @@ use super::reader::ShardReader;
 use super::tips::Tips;
 use crate::admin::shards::ShardId;
 use crate::caller::{Reason, Repeat};
-use crate::consumer::Position;
+use crate::consumer::{Cursor, Origin, Position};
 use crate::error::Error;
 use crate::group::Lease;
 
@@ -28,6 +28,7 @@ pub struct ShardLease {
     epoch: u64,
     status: watch::Sender<Status>,
     committed: Mutex<(Position, Bytes)>,
+    origin: Option<Origin>,
     /// The number of the last commit. Locked while one is in progress.
     number: tokio::sync::Mutex<u64>,
 }
@@ -60,9 +61,10 @@ impl ShardLease {
         lease: &Lease,
         metadata: &[u8],
         status: watch::Sender<Status>,
+        origin: Option<Origin>,
     ) -> ShardLease {
         let committed = Mutex::new((lease.position, Bytes::copy_from_slice(metadata)));
-        ShardLease { shared, tips, shard: lease.shard, epoch: lease.epoch, status, committed, number: 0.into() }
+        ShardLease { shared, tips, shard: lease.shard, epoch: lease.epoch, status, committed, origin, number: 0.into() }
     }
 
     /// The shard.
@@ -87,7 +89,8 @@ impl ShardLease {
 
     /// A reader of the shard. It keeps working after the lease has ended.
     pub fn reader(&self, from: Position) -> ShardReader {
-        ShardReader::new(self.tips.clone(), self.shard, from)
+        let origin = if from == self.position() { self.origin.clone() } else { None };
+        ShardReader::new(self.tips.clone(), self.shard, Cursor::with_origin(from, origin))
     }
 
     /// Stores the position and `metadata` (at most 8 KiB) atomically, if the lease is still held. `after` is the last processed

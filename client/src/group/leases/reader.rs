@@ -46,8 +46,8 @@ enum State {
 }
 
 impl ShardReader {
-    pub(super) fn new(tips: Arc<Tips>, shard: ShardId, from: Position) -> ShardReader {
-        let (watched, cursor) = (tips.watch(shard), Cursor::new(from));
+    pub(super) fn new(tips: Arc<Tips>, shard: ShardId, cursor: Cursor) -> ShardReader {
+        let watched = tips.watch(shard);
         let (tip, throttled_until) = (watched.subscribe(), Instant::now());
         ShardReader { tips, shard, cursor, state: State::Unknown, _watched: watched, tip, probe: None, throttled_until }
     }
