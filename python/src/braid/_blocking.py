@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from braid import _exit, _fork, _portal
 from braid._client import AsyncClient
 from braid._consumer import Consumer, Offer, poll_deadline
-from braid._delivery import Data, Delivery, Entry
+from braid._delivery import Data, Delivery, Entry, fill
 from braid._errors import BraidError
 from braid._group import AsyncGroupConsumer
 from braid._handle import Handle
@@ -117,7 +117,7 @@ class Producer(_Handle[AsyncProducer]):
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
         inner = self._inner
-        entry = Entry(partition_key, data, inner.max_record_bytes, inner._loop)
+        entry = fill(Entry(), partition_key, data, inner.max_record_bytes, inner._loop)
         if on_delivery is not None or timeout is not None:
             apply_put_options(entry, on_delivery, timeout)
         if not inner._inbox.offer(entry):
@@ -243,7 +243,7 @@ class Stream(_Wrapper[AsyncStream]):
             with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._inner._session, input_number)
                 for partition_key, data in records:
-                    for entry in resumed.push(writer._inner._entry(partition_key, data)):
+                    for entry in resumed.push(writer._inner._import_entry(partition_key, data)):
                         writer._enqueue(entry)
                 summary = resumed.finish()
         except BraidError:

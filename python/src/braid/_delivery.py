@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, NamedTuple, Union
+from typing import Any, NamedTuple, TypeVar, Union
 
 from braid import _fork, _threads
 from braid._errors import BraidError
 from braid._log import log
 from braid._sequence import sequence_numbers, shard_id
+from braid._slices import HEADER
 from braid.v1 import braid_pb2 as v1
 
 Data = Union[bytes, bytearray, memoryview, str]
+Filled = TypeVar("Filled", bound="Entry")
 
 _KEY_CHARACTERS = 256
+_pack_header = HEADER.pack
 
 
 class Ack(NamedTuple):
@@ -66,8 +69,8 @@ class Delivery:
         if isinstance(outcome, Ack):
             return outcome
         first = outcome.first
-        numbers = sequence_numbers(first, first.offset + self._index, first.arrival_s, 1)
-        return Ack(shard_id(first.shard_index), str(numbers[0]))
+        numbers = sequence_numbers(first, first.offset + self._index, first.arrival_s)
+        return Ack(shard_id(first.shard_index), next(numbers))
 
     def __await__(self) -> Generator[Any, None, Ack]:
         if self._outcome is None:
@@ -110,38 +113,52 @@ class _Waiters:
 class Entry(Delivery):
     """A checked record, as the producer sees it. One object serves both sides, because each costs CPU time."""
 
-    __slots__ = ("bookmark", "data", "is_in_doubt", "key", "number", "queued_at", "size")
+    __slots__ = ("frame", "key", "queued_at", "size")
 
-    # An import sets it, together with `number`.
-    bookmark: bytes
+    frame: bytes
+    key: bytes
     queued_at: float
+    # Of the key and the data, as the stream's limits count it.
+    size: int
 
-    def __init__(self, key: str, data: Data, max_bytes: int, loop: asyncio.AbstractEventLoop) -> None:
-        if not isinstance(key, str):
-            raise TypeError(f"partition_key must be a str, not {type(key).__name__}")
-        if not 0 < len(key) <= _KEY_CHARACTERS:
-            raise ValueError(f"partition_key must have 1 to {_KEY_CHARACTERS} characters, not {len(key)}")
-        if not isinstance(data, bytes):
-            if not isinstance(data, (str, bytearray, memoryview)):
-                raise TypeError(f"data must be bytes or a str, not {type(data).__name__}")
-            data = data.encode() if isinstance(data, str) else bytes(data)
-        self.key = encoded = key.encode()
-        self.data = data
-        self.size = size = len(encoded) + len(data)
-        if size > max_bytes:
-            raise ValueError(f"the record has {size:,} bytes with its key; the stream takes at most {max_bytes:,}")
-        self.number = 0
-        # An attempt may have stored it.
-        self.is_in_doubt = False
-        self._loop = loop
-        self._callback = None
-        self._outcome = None
+
+class ImportEntry(Entry):
+    """A record whose number is its position in an input."""
+
+    __slots__ = ("bookmark", "number")
+
+    bookmark: bytes
+    number: int
+
+
+def fill(entry: Filled, key: str, data: Data, max_bytes: int, loop: asyncio.AbstractEventLoop) -> Filled:
+    """Checks and encodes a record. This is no `__init__`, because Python calls a plain function faster."""
+    if not isinstance(key, str):
+        raise TypeError(f"partition_key must be a str, not {type(key).__name__}")
+    if not 0 < len(key) <= _KEY_CHARACTERS:
+        raise ValueError(f"partition_key must have 1 to {_KEY_CHARACTERS} characters, not {len(key)}")
+    if not isinstance(data, bytes):
+        if not isinstance(data, (str, bytearray, memoryview)):
+            raise TypeError(f"data must be bytes or a str, not {type(data).__name__}")
+        data = data.encode() if isinstance(data, str) else bytes(data)
+    entry.key = encoded = key.encode()
+    key_bytes = len(encoded)
+    data_bytes = len(data)
+    entry.size = size = key_bytes + data_bytes
+    if size > max_bytes:
+        raise ValueError(f"the record has {size:,} bytes with its key; the stream takes at most {max_bytes:,}")
+    entry.frame = _pack_header(key_bytes, data_bytes) + encoded + data
+    entry._loop = loop
+    entry._callback = None
+    entry._outcome = None
+    return entry
 
 
 def resolve(entries: Iterable[Entry], outcome: Outcome) -> None:
     """Gives consecutive records their outcome, and runs their callbacks. A record keeps its first outcome."""
     for index, entry in enumerate(entries):
         if entry._outcome is None:
+            entry.frame = b""  # the application may keep the delivery
             entry._index = index
             entry._outcome = outcome
             if entry._callback is not None:

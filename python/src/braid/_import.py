@@ -12,11 +12,12 @@ import struct
 from bisect import bisect_right
 from typing import NamedTuple
 
-from braid._delivery import Entry
+from braid._delivery import ImportEntry
 from braid._errors import BraidError
-from braid._lanes import hash_key
+from braid._hash_keys import md5
 from braid._options import check_count
 from braid._sender import Session
+from braid._slices import HEADER_BYTES
 
 # The input's number, the highest record number of earlier inputs, and the hash chain.
 _BOOKMARK = struct.Struct(">QQ16s")
@@ -64,14 +65,14 @@ class Import:
         self._base = base if input_number == current else self._newest
         self._position = self._skipped = self._held_bytes = 0
         self._checksum = bytes(16)
-        self._held: list[Entry] = []
+        self._held: list[ImportEntry] = []
 
-    def push(self, entry: Entry) -> list[Entry]:
+    def push(self, entry: ImportEntry) -> list[ImportEntry]:
         """Takes the input's next record, and returns the records to send now."""
         self._position += 1
         position, key_bytes = self._position.to_bytes(8, "big"), len(entry.key).to_bytes(8, "big")
-        hashed = hash_key(entry.key)
-        chained = b"".join((self._checksum, position, hashed, key_bytes, entry.key, entry.data))
+        hashed = md5(entry.key).digest()
+        chained = b"".join((self._checksum, position, hashed, key_bytes, entry.frame[HEADER_BYTES:]))
         self._checksum = hashlib.sha256(chained).digest()[:16]
         entry.number = self._base + self._position
         entry.bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)

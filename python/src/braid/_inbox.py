@@ -7,8 +7,10 @@ and a signal handler may put, flush or close while the interrupted code is insid
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Callable
+from itertools import repeat, starmap
 
 from braid import _fork
 from braid._delivery import Entry
@@ -67,12 +69,9 @@ class Inbox:
     def take(self) -> list[Entry]:
         # First, so that a record which misses this call is announced again.
         self._is_announced = False
-        taken = []
-        try:
-            for _ in range(len(self._entries)):
-                taken.append(self._entries.popleft())
-        except IndexError:
-            pass  # a record was withdrawn
+        taken: list[Entry] = []
+        with contextlib.suppress(IndexError):  # a record was withdrawn
+            taken.extend(starmap(self._entries.popleft, repeat((), len(self._entries))))
         # Until the owner has counted the taken records and calls `set_room`, they use up room here.
         size = self._bytes
         self.set_room(self._room_records - len(taken), self._room_bytes - size, is_empty=False)

@@ -10,7 +10,6 @@ Each key's records keep their order, because:
 
 from __future__ import annotations
 
-import hashlib
 import math
 from bisect import bisect_right
 from collections import Counter
@@ -19,8 +18,9 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from operator import attrgetter
 
-from braid._delivery import Entry
-from braid._errors import BraidError, OutcomeUnknownError, UnavailableError
+from braid._delivery import Entry, ImportEntry
+from braid._errors import BraidError, OutcomeUnknownError, UnavailableError, after_unknown_outcome
+from braid._hash_keys import md5
 from braid._pace import Pace
 from braid._sequence import shard_index
 from braid._transport import backoff
@@ -31,15 +31,7 @@ Failures = list[tuple[Entry, BraidError]]
 _SLICE_RECORDS = 500
 # As much as a log entry holds. A larger call would only keep its shards waiting longer.
 _CALL_BYTES = 1 << 20
-# Copying it takes half the time of creating one.
-_MD5 = hashlib.md5(usedforsecurity=False)
 _size = attrgetter("size")
-
-
-def hash_key(key: bytes) -> bytes:
-    md5 = _MD5.copy()
-    md5.update(key)
-    return md5.digest()
 
 
 @dataclass(frozen=True)
@@ -104,6 +96,8 @@ class Lanes:
         self._lanes: list[Lane] = []
         # The lanes that have records, the least recently served first.
         self._busy: dict[Lane, None] = {}
+        # Waiting records that an earlier call may have stored.
+        self._in_doubt: set[Entry] = set()
         self._calls: Counter[int] = Counter()
         self._next_routes: list[Route] = []
         self._ending: set[Lane] = set()
@@ -125,10 +119,12 @@ class Lanes:
         self._try_to_reroute()
 
     def add(self, entries: list[Entry], now: float) -> None:
+        size = 0
         for entry in entries:
             entry.queued_at = now
+            size += entry.size
         self.records += len(entries)
-        self.size += sum(map(_size, entries))
+        self.size += size
         self._distribute(entries)
 
     def has_records_of(self, time: float) -> bool:
@@ -176,7 +172,10 @@ class Lanes:
             own = {entry: errors[entry] for entry in part.entries if entry in errors} if errors else {}
             again = self._select_retries(part.entries, own) if own else []
             retried = set(again)
-            failures += [(entry, error) for entry, error in own.items() if entry not in retried]
+            failures += [self._failure(entry, error) for entry, error in own.items() if entry not in retried]
+            if self._in_doubt:
+                self._in_doubt.difference_update(entry for entry in part.entries if entry not in retried)
+            self._in_doubt.update(entry for entry in again if isinstance(own[entry], OutcomeUnknownError))
             if len(own) < len(part.entries):
                 lane.progress_at = now
                 lane.attempts = 0
@@ -199,28 +198,32 @@ class Lanes:
             if not lane.is_in_flight and self._deadline(lane, lane.entries[0]) <= limit:
                 expired = [entry for entry in lane.entries if self._deadline(lane, entry) <= limit]
                 error = self._timeout_error(lane)
-                failures += [(entry, error) for entry in expired]
+                failures += [self._failure(entry, error) for entry in expired]
                 self._replace_head(lane, len(expired), sum(map(_size, expired)), [])
         return failures
 
-    def remove_waiting(self) -> list[Entry]:
+    def fail_waiting(self, error: BraidError) -> Failures:
         """Removes the records of all lanes that have nothing in flight."""
-        removed: list[Entry] = []
+        failures: Failures = []
         for lane in list(self._busy):
             if not lane.is_in_flight:
-                removed += lane.entries
+                failures += [self._failure(entry, error) for entry in lane.entries]
                 self._replace_head(lane, len(lane.entries), sum(map(_size, lane.entries)), [])
-        return removed
+        return failures
+
+    def _failure(self, entry: Entry, error: BraidError) -> tuple[Entry, BraidError]:
+        if entry not in self._in_doubt:
+            return entry, error
+        self._in_doubt.remove(entry)
+        return entry, after_unknown_outcome(error)
 
     def _distribute(self, entries: Iterable[Entry]) -> None:
-        lanes, boundaries, busy, new_md5 = self._lanes, self._boundaries, self._busy, _MD5.copy
+        lanes = self._lanes
+        boundaries = self._boundaries
         for entry in entries:
-            # `hash_key` inline: this loop is a large part of a record's CPU time.
-            md5 = new_md5()
-            md5.update(entry.key)
-            lane = lanes[bisect_right(boundaries, md5.digest())]
+            lane = lanes[bisect_right(boundaries, md5(entry.key).digest())]
             if not lane.entries:
-                busy[lane] = None
+                self._busy[lane] = None
             lane.entries.append(entry)
 
     def _try_to_reroute(self) -> None:
@@ -240,7 +243,7 @@ class Lanes:
             self._busy.pop(lane, None)
         self._next_routes = []
         self._ending = set()
-        self._distribute(sorted(moved, key=attrgetter("queued_at", "number")))
+        self._distribute(sorted(moved, key=_order))
 
     def _may_send(self, lane: Lane) -> bool:
         if lane.is_in_flight or lane in self._ending:
@@ -261,8 +264,11 @@ class Lanes:
 
     def _slice(self, lane: Lane, now: float, records_max: int, size_max: int) -> Slice:
         entries = lane.entries[: min(records_max, _SLICE_RECORDS)]
-        sizes = list(accumulate(map(_size, entries)))
+        size = sum([entry.size for entry in entries])
         allowance = lane.pace.allowance(now)
+        if size <= size_max and self._cost(len(entries), size) <= allowance:
+            return Slice(lane, entries, size, is_limited=False)
+        sizes = list(accumulate(map(_size, entries)))
         fitting = max(1, bisect_right(sizes, size_max))
         allowed = min(int(allowance * self._records_per_s), bisect_right(sizes, allowance * self._bytes_per_s))
         count = max(1, min(fitting, allowed))
@@ -305,6 +311,11 @@ class Lanes:
         del self._busy[lane]
         if lane.entries:
             self._busy[lane] = None
+
+
+def _order(entry: Entry) -> float:
+    """Merged lanes are sorted by this: an import's numbers must grow."""
+    return entry.number if isinstance(entry, ImportEntry) else entry.queued_at
 
 
 def _routes(shards: Sequence[v1.Shard]) -> list[Route]:

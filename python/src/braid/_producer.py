@@ -13,16 +13,16 @@ import contextlib
 import functools
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from braid import _exit
-from braid._delivery import Ack, Data, Delivery, Entry, resolve
-from braid._errors import BraidError, DeliveryError, OutcomeUnknownError, after_unknown_outcome
+from braid._delivery import Ack, Data, Delivery, Entry, ImportEntry, fill, resolve
+from braid._errors import BraidError, DeliveryError, OutcomeUnknownError
 from braid._handle import Handle
 from braid._inbox import Inbox
-from braid._lanes import Lanes, Rules
+from braid._lanes import Failures, Lanes, Rules
 from braid._options import check_callback, check_count, check_range, check_timeout, check_wait
 from braid._positions import list_shard_messages
 from braid._sender import Errors, Sender, Session, Transfer
@@ -117,7 +117,7 @@ class AsyncProducer(Handle):
         Raises:
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
-        entry = Entry(partition_key, data, self.max_record_bytes, self._loop)
+        entry = fill(Entry(), partition_key, data, self.max_record_bytes, self._loop)
         if on_delivery is not None or timeout is not None:
             apply_put_options(entry, on_delivery, timeout)
         if self._waiting_puts or not self._inbox.offer(entry):
@@ -145,8 +145,8 @@ class AsyncProducer(Handle):
         await self._shut_down(timeout)
         self._raise_failures()
 
-    def _entry(self, partition_key: str, data: Data) -> Entry:
-        return Entry(partition_key, data, self.max_record_bytes, self._loop)
+    def _import_entry(self, partition_key: str, data: Data) -> ImportEntry:
+        return fill(ImportEntry(), partition_key, data, self.max_record_bytes, self._loop)
 
     async def _enqueue(self, entry: Entry, timeout: float | None = None) -> None:
         """Callers take turns, so concurrent puts keep their order."""
@@ -251,7 +251,8 @@ class AsyncProducer(Handle):
     def _abandon(self, transfer: Transfer, error: BraidError) -> None:
         if transfer.is_unanswered:
             error = OutcomeUnknownError(f"no node had responded yet: {error}")
-        self._fail(self._lanes.settle(transfer.call, transfer.errors(error), time.monotonic()))
+        errors = transfer.with_doubts(transfer.errors(error))
+        self._fail(self._lanes.settle(transfer.call, errors, time.monotonic()))
 
     def _stop(self) -> list[asyncio.Task[None]]:
         """Returns the tasks to cancel."""
@@ -294,8 +295,8 @@ class AsyncProducer(Handle):
         """Does what the lanes call for, after any change."""
         now = time.monotonic()
         self._fail(self._lanes.expire(now))
-        if fatal := self._fatal:
-            self._fail((entry, fatal) for entry in self._lanes.remove_waiting())
+        if self._fatal is not None:
+            self._fail(self._lanes.fail_waiting(self._fatal))
         while call := self._lanes.cut(now, self._sender.records_max()):
             self._start(Transfer(call, self._stream, self._session))
             # The stream's limits may have changed.
@@ -323,20 +324,16 @@ class AsyncProducer(Handle):
             self._abandon(transfer, BraidError(f"the record could not be sent: {error!r}"))
         else:
             self._fail(self._lanes.settle(transfer.call, task.result(), time.monotonic()))
-        for entry in transfer.entries:
-            if entry._outcome is not None:
-                entry.data = b""  # the application may keep the delivery
         self._dispatch()
 
-    def _fail(self, failures: Iterable[tuple[Entry, BraidError]]) -> None:
-        for entry, cause in failures:
-            error = after_unknown_outcome(cause) if entry.is_in_doubt else cause
+    def _fail(self, failures: Failures) -> None:
+        for entry, error in failures:
             is_unknown = isinstance(error, OutcomeUnknownError)
             failed = self._failed
             first = error if failed is self._reported else failed.first
             self._failed = _Tally(failed.refused + (not is_unknown), failed.unknown + is_unknown, first)
             # After an import's failed record, a higher number would make the next run skip it as stored.
-            if self._fatal is None and (entry.number or error.reason == "PRODUCER_FENCED"):
+            if self._fatal is None and (isinstance(entry, ImportEntry) or error.reason == "PRODUCER_FENCED"):
                 kind = BraidError if is_unknown else type(error)
                 self._fatal = kind(f"the producer stopped after a record failed: {error}", reason=error.reason)
                 self._inbox.refusal = self._inbox.refusal or self._fatal

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from braid import _slices
-from braid._delivery import Ack, Entry, Outcome, resolve
+from braid._delivery import Ack, Entry, ImportEntry, Outcome, resolve
 from braid._errors import BraidError, OutcomeUnknownError, after_unknown_outcome, record_error
 from braid._lanes import Call
 from braid._transport import FALLBACK_TIME, Effect, Transport, backoff
@@ -64,18 +64,25 @@ class Transfer:
 
     def __init__(self, call: Call, stream: str, session: Session | None) -> None:
         self.call = call
-        self.entries = [entry for part in call.slices for entry in part.entries]
+        self.entries: list[Entry] = []
         self.request = v1.AppendSlicesRequest(stream_name=stream)
+        # The records that an attempt may have stored.
+        self.in_doubt: set[Entry] = set()
         # An attempt has begun, and has not ended.
         self.is_unanswered = False
         for part in call.slices:
-            self.request.slices.add(shard_index=part.lane.route.shard_index, records=_slices.encode(part.entries))
+            self.entries += part.entries
+            frames = b"".join([entry.frame for entry in part.entries])
+            self.request.slices.add(shard_index=part.lane.route.shard_index, records=frames)
         if session is not None:
             self._number(session)
 
     def errors(self, error: BraidError) -> Errors:
         """The same error for each record that is not acknowledged."""
         return {entry: error for entry in self.entries if not entry.done()}
+
+    def with_doubts(self, errors: Errors) -> Errors:
+        return {entry: after_unknown_outcome(why) if entry in self.in_doubt else why for entry, why in errors.items()}
 
     def _number(self, session: Session) -> None:
         self.request.producer.name = session.name
@@ -84,9 +91,9 @@ class Transfer:
             self.request.producer.hash_key_ranges.add(
                 starting_hash_key=str(route.start), ending_hash_key=str(route.end)
             )
-        if self.entries[0].number:
-            self.request.numbers.extend([entry.number for entry in self.entries])
-            self.request.bookmarks.extend([entry.bookmark for entry in self.entries])
+        if imported := [entry for entry in self.entries if isinstance(entry, ImportEntry)]:
+            self.request.numbers.extend([entry.number for entry in imported])
+            self.request.bookmarks.extend([entry.bookmark for entry in imported])
         else:
             self.request.numbers.extend(session.take_numbers(len(self.entries)))
 
@@ -112,18 +119,15 @@ class Sender:
             if session:
                 transfer.request.producer.epoch = session.epoch
             errors = await self._attempt(transfer)
-            for entry, error in errors.items():
-                entry.is_in_doubt |= isinstance(error, OutcomeUnknownError)
+            transfer.in_doubt.update(entry for entry, why in errors.items() if isinstance(why, OutcomeUnknownError))
             if session is None or not errors:
                 return errors
-            is_in_doubt = any(entry.is_in_doubt for entry in errors)
+            is_in_doubt = not transfer.in_doubt.isdisjoint(errors)
             may_repeat = await self._renew(session, transfer, errors)
             may_repeat |= is_in_doubt and any(error.retryable for error in errors.values())
             wait = backoff(next(attempts), max(error.retry_after for error in errors.values()))
             if not may_repeat or time.monotonic() + wait >= transfer.call.deadline:
-                return {
-                    entry: after_unknown_outcome(why) if entry.is_in_doubt else why for entry, why in errors.items()
-                }
+                return transfer.with_doubts(errors)
             await asyncio.sleep(wait)
 
     async def _renew(self, session: Session, transfer: Transfer, errors: Errors) -> bool:
@@ -162,7 +166,9 @@ class Sender:
         if len(transfer.entries) > _PUT_RECORDS_MAX:
             raise BraidError("the node lacks AppendSlices", reason="UNSUPPORTED", retryable=True)
         timeout = transfer.call.deadline - time.monotonic()
-        response = await self._transport.attempt(_to_put_records(transfer), v1.PutRecordsResponse, Effect.ONCE, timeout)
+        response = await self._transport.attempt(
+            _to_put_records(transfer.request), v1.PutRecordsResponse, Effect.ONCE, timeout
+        )
         return [
             (1, record_error(result) or Ack(result.shard_id, result.sequence_number)) for result in response.records
         ]
@@ -213,12 +219,12 @@ def _has_changed_shards(call: Call, errors: Iterable[BraidError]) -> bool:
     return any(error.reason in ("SHARD_CLOSED", "WRONG_RANGE") for error in errors)
 
 
-def _to_put_records(transfer: Transfer) -> v1.PutRecordsRequest:
+def _to_put_records(slices: v1.AppendSlicesRequest) -> v1.PutRecordsRequest:
     """The call that does the same, for a node that lacks AppendSlices."""
-    slices = transfer.request
     request = v1.PutRecordsRequest(stream_name=slices.stream_name, keep_order=True)
     if slices.HasField("producer"):
         request.producer.CopyFrom(slices.producer)
-    for entry, number, bookmark in itertools.zip_longest(transfer.entries, slices.numbers, slices.bookmarks):
-        request.records.add(partition_key=entry.key.decode(), data=entry.data, number=number, bookmark=bookmark)
+    keys, data = _slices.split(b"".join(part.records for part in slices.slices))
+    for key, value, number, bookmark in itertools.zip_longest(keys, data, slices.numbers, slices.bookmarks):
+        request.records.add(partition_key=key, data=value, number=number, bookmark=bookmark)
     return request

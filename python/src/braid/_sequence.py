@@ -6,6 +6,9 @@ arrival second 0, is the position before its first record.
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Iterator
+
 from braid.v1 import braid_pb2 as v1
 
 _OFFSET_SHIFT, _OFFSET_MASK = 80, (1 << 64) - 1
@@ -21,12 +24,12 @@ def shard_index(shard_id: str) -> int:
     return int(shard_id.removeprefix("shardId-"))
 
 
-def sequence_numbers(shard: v1.RecordPosition, offset: int, arrival_s: int, count: int) -> range:
-    """The numbers of `count` records from `offset` on, in the shard of the position `shard`."""
+def sequence_numbers(shard: v1.RecordPosition, offset: int, arrival_s: int) -> Iterator[str]:
+    """The numbers of the records from `offset` on, in the shard of the position `shard`."""
     index = shard.shard_index
     top = 2 << 184 | shard.shard_created_s << _CREATED_SHIFT | (index & 0xF) << 144
     first = top | offset << _OFFSET_SHIFT | arrival_s << _ARRIVAL_SHIFT | index << 4 | 2
-    return range(first, first + (count << _OFFSET_SHIFT), 1 << _OFFSET_SHIFT)
+    return map(repr, itertools.count(first, 1 << _OFFSET_SHIFT))
 
 
 def next_offset(position: str) -> int:

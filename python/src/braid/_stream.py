@@ -122,7 +122,7 @@ class AsyncStream:
             async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._session, input_number)
                 async for partition_key, data in _iterate(records):
-                    for entry in resumed.push(writer._entry(partition_key, data)):
+                    for entry in resumed.push(writer._import_entry(partition_key, data)):
                         await writer._enqueue(entry)
                 summary = resumed.finish()
         except BraidError:
