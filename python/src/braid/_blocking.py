@@ -13,16 +13,17 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from braid import _exit, _fork, _portal
+from braid import _fork, _portal
 from braid._client import AsyncClient
 from braid._consumer import Consumer, Offer, poll_deadline
-from braid._delivery import Data, Delivery, Entry, fill
+from braid._delivery import Delivery
 from braid._errors import BraidError
 from braid._group import AsyncGroupConsumer
 from braid._handle import Handle
 from braid._import import Import, ImportSummary
+from braid._inbox import Data, DeliveryCallback
 from braid._options import check_callback, check_wait
-from braid._producer import AsyncProducer, ProducerOptions, apply_put_options
+from braid._producer import AsyncProducer, ProducerOptions, check_put_options
 from braid._reader import AsyncReader
 from braid._rebalancing import Notice
 from braid._records import Batch
@@ -77,16 +78,8 @@ def _opening(
 
 
 class _Handle(_Wrapper[InnerHandle_co], abc.ABC):
-    def __init__(self, inner: InnerHandle_co) -> None:
-        super().__init__(inner)
-        atexit.register(self._close_at_exit)
-
     @abc.abstractmethod
     def close(self) -> None: ...
-
-    def _close_at_exit(self) -> None:
-        if not _fork.is_broken and self._inner in self._inner._transport.handles:
-            _exit.run(self.close)
 
     def __enter__(self) -> Self:
         return self
@@ -102,8 +95,7 @@ class Producer(_Handle[AsyncProducer]):
         self,
         partition_key: str,
         data: Data,
-        *,
-        on_delivery: Callable[[Delivery], object] | None = None,
+        on_delivery: DeliveryCallback | None = None,
         timeout: float | None = None,
     ) -> Delivery:
         """Queues a record, and blocks only while the buffer is full. A str is stored as UTF-8.
@@ -116,13 +108,10 @@ class Producer(_Handle[AsyncProducer]):
         Raises:
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
-        inner = self._inner
-        entry = fill(Entry(), partition_key, data, inner.max_record_bytes, inner._loop)
         if on_delivery is not None or timeout is not None:
-            apply_put_options(entry, on_delivery, timeout)
-        if not inner._inbox.offer(entry):
-            self._enqueue(entry, timeout)
-        return entry
+            check_put_options(on_delivery, timeout)
+        delivery = self._inner._inbox.offer(partition_key, data, on_delivery, 0, b"")
+        return delivery or self._enqueue(partition_key, data, on_delivery=on_delivery, timeout=timeout)
 
     def flush(self, timeout: float | None = None) -> None:
         """Waits until all records put so far have an outcome.
@@ -143,16 +132,31 @@ class Producer(_Handle[AsyncProducer]):
         """
         check_wait("timeout", timeout)
         _portal.run(self._inner._shut_down(timeout), timeout)
-        atexit.unregister(self._close_at_exit)
         self._inner._raise_failures()
 
-    def _enqueue(self, entry: Entry, timeout: float | None = None) -> None:
+    def _enqueue(
+        self,
+        key: str,
+        data: Data,
+        number: int = 0,
+        bookmark: bytes = b"",
+        *,
+        on_delivery: DeliveryCallback | None = None,
+        timeout: float | None = None,
+    ) -> Delivery:
+        inbox = self._inner._inbox
         deadline = None if timeout is None else time.monotonic() + timeout
-        while not self._inner._inbox.offer(entry):
-            _portal.run(self._inner._wait_for_room(entry, deadline), _time_until(deadline))
+        while not (delivery := inbox.offer(key, data, on_delivery, number, bookmark)):
+            size = len(key.encode()) + len(inbox.check(key, data))
+            _portal.run(self._inner._wait_for_room(size, deadline), _time_until(deadline))
+        return delivery
 
 
 class _Consumer(_Handle[InnerConsumer_co]):
+    def __init__(self, inner: InnerConsumer_co) -> None:
+        super().__init__(inner)
+        atexit.register(self._close_at_exit)
+
     def poll(self, timeout: float | None = None) -> Batch | None:
         """Returns the next batch, or None after `timeout` seconds or once the consumer is closed.
 
@@ -174,6 +178,10 @@ class _Consumer(_Handle[InnerConsumer_co]):
         finally:
             _portal.run(self._inner._close())
             atexit.unregister(self._close_at_exit)
+
+    def _close_at_exit(self) -> None:
+        if not _fork.is_broken and not self._inner._closed:
+            self.close()
 
     def _next_step(self, deadline: float | None) -> Offer | Notice | None:
         try:
@@ -243,8 +251,8 @@ class Stream(_Wrapper[AsyncStream]):
             with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._inner._session, input_number)
                 for partition_key, data in records:
-                    for entry in resumed.push(writer._inner._import_entry(partition_key, data)):
-                        writer._enqueue(entry)
+                    for entry in resumed.push(partition_key, writer._inner._inbox.check(partition_key, data)):
+                        writer._enqueue(*entry)
                 summary = resumed.finish()
         except BraidError:
             _portal.run(self._inner._check_not_restored(cluster))

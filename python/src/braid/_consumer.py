@@ -1,7 +1,7 @@
-"""What readers and group members share: a task for each shard, and the batches that wait for the application.
+"""What readers and group members share: a task for each shard, and the records that wait for the application.
 
 Invariants:
-- A shard has at most one waiting batch, and none once it is stopped. So a slow application stops the reads.
+- A shard has at most one waiting response, and none once it is stopped. So a slow application stops the reads.
 - No position passes a batch until `poll` has claimed it, as its last step and in the application's thread. So after an
   interrupt, the next `poll` finds the same batch.
 """
@@ -42,7 +42,6 @@ class Offer:
     batch: Batch
     position: str
     end_of_shard: bool
-    taken: asyncio.Event = field(default_factory=asyncio.Event)
     _ticket: list[None] = field(default_factory=lambda: [None])
 
     @property
@@ -63,6 +62,28 @@ class Offer:
         return True
 
 
+class _Backlog:
+    """The records of a response that are not in a batch yet."""
+
+    def __init__(self, shard_id: str, chunk: Chunk) -> None:
+        self.is_empty = asyncio.Event()
+        self._shard_id = shard_id
+        self._chunk = chunk
+        self._left = chunk.count
+        self._missed = chunk.missed
+
+    def take(self, most: int) -> Offer:
+        chunk = self._chunk
+        records = list(islice(chunk.records, most))
+        position = records[-1].sequence_number if records else chunk.position
+        batch = Batch(self._shard_id, records, self._missed, timedelta(milliseconds=chunk.behind_ms), position)
+        self._missed = 0
+        self._left -= most
+        if self._left <= 0:
+            self.is_empty.set()
+        return Offer(batch, position, chunk.end_of_shard and self._left <= 0)
+
+
 class Consumer(Handle):
     """Merges the batches of several shards. `async for` yields them until the consumer is closed."""
 
@@ -71,7 +92,7 @@ class Consumer(Handle):
         self._stream = stream
         self._max_batch_records = max_batch_records
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._offers: dict[str, Offer] = {}
+        self._backlogs: dict[str, _Backlog] = {}
         # The batch that the application has, or gets next if it is not claimed yet.
         self._current: Offer | None = None
         self._changed = asyncio.Event()
@@ -152,13 +173,16 @@ class Consumer(Handle):
         return batch
 
     def _select(self) -> Offer | None:
-        """Makes the oldest waiting batch the current one."""
-        offer = next(iter(self._offers.values()), None)
-        if offer is not None:
-            self._on_selected(offer)
-            self._current = offer
-            del self._offers[offer.batch.shard_id]
-            offer.taken.set()
+        """Makes the next batch the current one. The shards take turns."""
+        shard_id = next(iter(self._backlogs), None)
+        if shard_id is None:
+            return None
+        backlog = self._backlogs.pop(shard_id)
+        offer = backlog.take(self._max_batch_records)
+        if not backlog.is_empty.is_set():
+            self._backlogs[shard_id] = backlog
+        self._on_selected(offer)
+        self._current = offer
         return offer
 
     def _finish_claimed(self) -> Offer | None:
@@ -201,7 +225,7 @@ class Consumer(Handle):
         task.add_done_callback(lambda _: reader.close())
 
     def _stop(self, shard_id: str) -> None:
-        self._offers.pop(shard_id, None)
+        self._backlogs.pop(shard_id, None)
         # The claim keeps the batch from a `poll` that is about to return it.
         if self._current is not None and self._current.batch.shard_id == shard_id and self._current.claim():
             self._current = None
@@ -247,15 +271,9 @@ class Consumer(Handle):
         return chunk
 
     async def _offer(self, shard_id: str, chunk: Chunk) -> None:
-        size, behind = self._max_batch_records, timedelta(milliseconds=chunk.behind_ms)
-        for first in range(0, chunk.count or 1, size):
-            records = list(islice(chunk.records, size))
-            position = records[-1].sequence_number if records else chunk.position
-            batch = Batch(shard_id, records, chunk.missed if first == 0 else 0, behind, position)
-            offer = Offer(batch, position, chunk.end_of_shard and first + size >= chunk.count)
-            self._offers[shard_id] = offer
-            self._changed.set()
-            await offer.taken.wait()
+        backlog = self._backlogs[shard_id] = _Backlog(shard_id, chunk)
+        self._changed.set()
+        await backlog.is_empty.wait()
 
 
 def poll_deadline(timeout: float | None) -> float | None:

@@ -1,24 +1,23 @@
-"""A record on its way, and its outcome."""
+"""A record on its way, and its outcome.
+
+The producer does not keep a record's `Delivery`, which would cost CPU time in every step and in the garbage collector.
+A record has a ticket instead, and its `Delivery` looks that up when the application asks.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-from collections.abc import Callable, Generator, Iterable
-from typing import Any, NamedTuple, TypeVar, Union
+from bisect import bisect_right
+from collections.abc import Callable, Generator, Sequence
+from itertools import accumulate, count, repeat
+from typing import Any, NamedTuple, Union
 
 from braid import _fork, _threads
 from braid._errors import BraidError
 from braid._log import log
 from braid._sequence import sequence_numbers, shard_id
-from braid._slices import HEADER
 from braid.v1 import braid_pb2 as v1
-
-Data = Union[bytes, bytearray, memoryview, str]
-Filled = TypeVar("Filled", bound="Entry")
-
-_KEY_CHARACTERS = 256
-_pack_header = HEADER.pack
 
 
 class Ack(NamedTuple):
@@ -28,24 +27,82 @@ class Ack(NamedTuple):
     sequence_number: str
 
 
-# Consecutive records share a run: an `Ack` for each would cost more than the rest of the put.
-Outcome = Union[v1.AppendRun, Ack, BraidError]
+class Acks:
+    """The positions of a call's records, as the runs of a response."""
+
+    def __init__(self, runs: Sequence[v1.AppendRun]) -> None:
+        self._runs = runs
+        self._starts = [0, *accumulate(run.count for run in runs)]
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    def __getitem__(self, index: int) -> Ack:
+        nth = bisect_right(self._starts, index) - 1
+        first = self._runs[nth].first
+        numbers = sequence_numbers(first, first.offset + index - self._starts[nth], first.arrival_s)
+        return Ack(shard_id(first.shard_index), next(numbers))
+
+
+Outcome = Union[Acks, list[Ack], BraidError]
+
+
+class Ledger:
+    """The outcomes of records that were put at about the same time. Only `loop` resolves them; any thread may look."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        # What to call when a ticket has its outcome.
+        self.callbacks: dict[int, list[Callable[[], object]]] = {}
+        self._resolved: list[tuple[list[int], Outcome, int]] = []
+        self._by_ticket: dict[int, tuple[Outcome, int]] = {}
+        self._indexed = 0
+
+    def resolve(self, tickets: list[int], outcome: Outcome, first_index: int) -> None:
+        """The tickets' acknowledgements are those of `outcome` from `first_index` on."""
+        self._resolved.append((tickets, outcome, first_index))
+        if self.callbacks:
+            for ticket in tickets:
+                for callback in self.callbacks.pop(ticket, ()):
+                    _call_back(callback)
+
+    def find(self, ticket: int) -> tuple[Outcome, int] | None:
+        # Racing threads may repeat each other's work, but none skips any.
+        start = self._indexed
+        for end, (tickets, outcome, first_index) in enumerate(self._resolved[start:], start + 1):
+            self._by_ticket.update(zip(tickets, zip(repeat(outcome), count(first_index))))
+            self._indexed = end
+        return self._by_ticket.get(ticket)
+
+    def when_done(self, ticket: int, wake: Callable[[], object]) -> None:
+        _fork.check()
+        self.loop.call_soon_threadsafe(self._add_waiter, ticket, wake)
+
+    def _add_waiter(self, ticket: int, wake: Callable[[], object]) -> None:
+        if self.find(ticket):
+            wake()
+        else:
+            self.callbacks.setdefault(ticket, []).append(wake)
+
+
+def _call_back(callback: Callable[[], object]) -> None:
+    try:
+        callback()
+    except (Exception, SystemExit):  # noqa: BLE001 - `sys.exit` would end the thread of all blocking clients
+        log.exception("an on_delivery callback failed")
 
 
 class Delivery:
     """The outcome of one `put`. Await it, or call `result`."""
 
-    __slots__ = ("_callback", "_index", "_loop", "_outcome")
+    __slots__ = ("_ledger", "_ticket")
 
-    # Only the producer's event loop changes these, once the record is queued.
-    _callback: Callable[[Delivery], object] | None
-    _index: int
-    _loop: asyncio.AbstractEventLoop
-    _outcome: Outcome | None
+    _ledger: Ledger
+    _ticket: int
 
     def done(self) -> bool:
         """Whether `result` would return or raise at once."""
-        return self._outcome is not None
+        return self._ledger.find(self._ticket) is not None
 
     def result(self, timeout: float | None = None) -> Ack:
         """Blocks until the record is on disk in two zones.
@@ -55,119 +112,25 @@ class Delivery:
             BraidError: The record is not stored.
             concurrent.futures.TimeoutError: The record is still on its way after `timeout` seconds.
         """
-        if self._outcome is None and timeout != 0:
-            if asyncio._get_running_loop() is self._loop:
+        if timeout != 0 and not self.done():
+            if asyncio._get_running_loop() is self._ledger.loop:
                 raise RuntimeError("result() would block the event loop that sends the record: await the delivery")
             latch = _threads.new_latch()
-            self._when_done(latch.set)
+            self._ledger.when_done(self._ticket, latch.set)
             latch.wait(timeout)
-        outcome = self._outcome
-        if outcome is None:
+        found = self._ledger.find(self._ticket)
+        if found is None:
             raise concurrent.futures.TimeoutError(f"the record is still on its way after {timeout:g} s")
+        outcome, index = found
         if isinstance(outcome, BraidError):
             raise outcome.with_traceback(None)  # several records may share it
-        if isinstance(outcome, Ack):
-            return outcome
-        first = outcome.first
-        numbers = sequence_numbers(first, first.offset + self._index, first.arrival_s)
-        return Ack(shard_id(first.shard_index), next(numbers))
+        return outcome[index]
 
     def __await__(self) -> Generator[Any, None, Ack]:
-        if self._outcome is None:
+        if not self.done():
             # Through this kind of future, any event loop can wait.
             done: concurrent.futures.Future[None] = concurrent.futures.Future()
             done.set_running_or_notify_cancel()
-            self._when_done(lambda: done.set_result(None))
+            self._ledger.when_done(self._ticket, lambda: done.set_result(None))
             yield from asyncio.wrap_future(done).__await__()
         return self.result()
-
-    def _when_done(self, wake: Callable[[], None]) -> None:
-        _fork.check()
-        self._loop.call_soon_threadsafe(self._add_waiter, wake)
-
-    def _add_waiter(self, wake: Callable[[], None]) -> None:
-        if self._outcome is not None:
-            wake()
-        elif isinstance(self._callback, _Waiters):
-            self._callback.wakes.append(wake)
-        else:
-            self._callback = _Waiters(self._callback, wake)
-
-
-class _Waiters:
-    """Wakes those who wait for a delivery, after the application's callback."""
-
-    def __init__(self, callback: Callable[[Delivery], object] | None, wake: Callable[[], None]) -> None:
-        self._callback = callback
-        self.wakes = [wake]
-
-    def __call__(self, delivery: Delivery) -> None:
-        try:
-            if self._callback is not None:
-                self._callback(delivery)
-        finally:
-            for wake in self.wakes:
-                wake()
-
-
-class Entry(Delivery):
-    """A checked record, as the producer sees it. One object serves both sides, because each costs CPU time."""
-
-    __slots__ = ("frame", "key", "queued_at", "size")
-
-    frame: bytes
-    key: bytes
-    queued_at: float
-    # Of the key and the data, as the stream's limits count it.
-    size: int
-
-
-class ImportEntry(Entry):
-    """A record whose number is its position in an input."""
-
-    __slots__ = ("bookmark", "number")
-
-    bookmark: bytes
-    number: int
-
-
-def fill(entry: Filled, key: str, data: Data, max_bytes: int, loop: asyncio.AbstractEventLoop) -> Filled:
-    """Checks and encodes a record. This is no `__init__`, because Python calls a plain function faster."""
-    if not isinstance(key, str):
-        raise TypeError(f"partition_key must be a str, not {type(key).__name__}")
-    if not 0 < len(key) <= _KEY_CHARACTERS:
-        raise ValueError(f"partition_key must have 1 to {_KEY_CHARACTERS} characters, not {len(key)}")
-    if not isinstance(data, bytes):
-        if not isinstance(data, (str, bytearray, memoryview)):
-            raise TypeError(f"data must be bytes or a str, not {type(data).__name__}")
-        data = data.encode() if isinstance(data, str) else bytes(data)
-    entry.key = encoded = key.encode()
-    key_bytes = len(encoded)
-    data_bytes = len(data)
-    entry.size = size = key_bytes + data_bytes
-    if size > max_bytes:
-        raise ValueError(f"the record has {size:,} bytes with its key; the stream takes at most {max_bytes:,}")
-    entry.frame = _pack_header(key_bytes, data_bytes) + encoded + data
-    entry._loop = loop
-    entry._callback = None
-    entry._outcome = None
-    return entry
-
-
-def resolve(entries: Iterable[Entry], outcome: Outcome) -> None:
-    """Gives consecutive records their outcome, and runs their callbacks. A record keeps its first outcome."""
-    for index, entry in enumerate(entries):
-        if entry._outcome is None:
-            entry.frame = b""  # the application may keep the delivery
-            entry._index = index
-            entry._outcome = outcome
-            if entry._callback is not None:
-                _call_back(entry, entry._callback)
-
-
-def _call_back(entry: Entry, callback: Callable[[Delivery], object]) -> None:
-    entry._callback = None
-    try:
-        callback(entry)
-    except (Exception, SystemExit):  # noqa: BLE001 - `sys.exit` would end the thread of all blocking clients
-        log.exception("an on_delivery callback failed")

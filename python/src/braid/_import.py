@@ -12,12 +12,10 @@ import struct
 from bisect import bisect_right
 from typing import NamedTuple
 
-from braid._delivery import ImportEntry
 from braid._errors import BraidError
 from braid._hash_keys import md5
 from braid._options import check_count
 from braid._sender import Session
-from braid._slices import HEADER_BYTES
 
 # The input's number, the highest record number of earlier inputs, and the hash chain.
 _BOOKMARK = struct.Struct(">QQ16s")
@@ -31,6 +29,15 @@ class ImportSummary(NamedTuple):
 
     stored: int
     skipped: int
+
+
+class Numbered(NamedTuple):
+    """A record of an import."""
+
+    partition_key: str
+    data: bytes
+    number: int
+    bookmark: bytes
 
 
 class Import:
@@ -65,24 +72,25 @@ class Import:
         self._base = base if input_number == current else self._newest
         self._position = self._skipped = self._held_bytes = 0
         self._checksum = bytes(16)
-        self._held: list[ImportEntry] = []
+        self._held: list[Numbered] = []
 
-    def push(self, entry: ImportEntry) -> list[ImportEntry]:
+    def push(self, partition_key: str, data: bytes) -> list[Numbered]:
         """Takes the input's next record, and returns the records to send now."""
         self._position += 1
-        position, key_bytes = self._position.to_bytes(8, "big"), len(entry.key).to_bytes(8, "big")
-        hashed = md5(entry.key).digest()
-        chained = b"".join((self._checksum, position, hashed, key_bytes, entry.frame[HEADER_BYTES:]))
+        key = partition_key.encode()
+        position, key_bytes = self._position.to_bytes(8, "big"), len(key).to_bytes(8, "big")
+        hashed = md5(key).digest()
+        chained = b"".join((self._checksum, position, hashed, key_bytes, key, data))
         self._checksum = hashlib.sha256(chained).digest()[:16]
-        entry.number = self._base + self._position
-        entry.bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)
+        bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)
+        entry = Numbered(partition_key, data, self._base + self._position, bookmark)
         if entry.number > self._newest:
             return [entry]
         if entry.number <= self._stored_number(hashed):
             self._skipped += 1
         else:
             self._held.append(entry)
-            self._held_bytes += entry.size + _ENTRY_OVERHEAD_BYTES
+            self._held_bytes += len(key) + len(data) + _ENTRY_OVERHEAD_BYTES
         if self._held_bytes > _HELD_BYTES_MAX:
             raise self._mismatch(f"has over {_HELD_BYTES_MAX >> 20} MiB before there that the stream lacks")
         if entry.number < self._newest:

@@ -2,63 +2,133 @@
 
 Invariant: a record is queued by one atomic `append`, and no lock is taken. So an interrupt cannot leave half a record,
 and a signal handler may put, flush or close while the interrupted code is inside `put`.
+
+The loop takes a page of records by appending a seal. A put whose record lands behind the seal tries the next page.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections import deque
+import functools
+import itertools
 from collections.abc import Callable
-from itertools import repeat, starmap
+from typing import Union
 
 from braid import _fork
-from braid._delivery import Entry
+from braid._delivery import Delivery, Ledger
+from braid._runs import Entry
+from braid._slices import HEADER
+
+Data = Union[bytes, bytearray, memoryview, str]
+DeliveryCallback = Callable[[Delivery], object]
+
+_KEY_CHARACTERS = 256
+_SEAL: Entry = (-1, b"", b"", b"")
+_pack_header = HEADER.pack
+
+
+class _Page:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.ledger = Ledger(loop)
+        self.entries: list[Entry] = []
+        # An estimate: racing threads may lose an update.
+        self.size = 0
+        self.is_announced = False
+        self.is_sealed = False
+        self._accepted: int | None = None
+
+    def seal(self) -> None:
+        if not self.is_sealed:
+            self.is_sealed = True
+            length = len(self.entries)
+            self.entries.append(_SEAL)
+            self._accepted = self.entries.index(_SEAL, length)
+
+    def accepted(self) -> list[Entry]:
+        return self.entries[: self._accepted]
+
+    def clear(self) -> None:
+        self.entries = [_SEAL]
+        self._accepted = 0
 
 
 class Inbox:
     """`on_first` runs in the loop when a record has arrived since the last `take`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, on_first: Callable[[], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, max_record_bytes: int, on_first: Callable[[], None]) -> None:
         self._loop = loop
+        self._max_record_bytes = max_record_bytes
         self._on_first = on_first
-        self._entries: deque[Entry] = deque()
-        # An estimate: racing threads may lose an update. Each `take` corrects it.
-        self._bytes = 0
-        self._is_announced = False
+        self._page = _Page(loop)
+        self._tickets = itertools.count(1)
         self._room_records = 0
         self._room_bytes = 0
-        self._takes_any_size = True
-        self.refusal: Exception | None = None
+        self._takes_any_size = False
+        self._refusal: Exception | None = None
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._page.accepted())
 
-    def offer(self, entry: Entry) -> bool:
-        """Queues the entry if there is room. Raises `refusal` once that is set."""
-        if self.refusal is not None:
-            raise self.refusal.with_traceback(None)
-        if _fork.is_broken:
-            _fork.check()
-        size = self._bytes + entry.size
-        if (size > self._room_bytes or len(self._entries) >= self._room_records) and not self.has_room(entry):
-            return False
+    def offer(
+        self, key: str, data: Data, on_delivery: DeliveryCallback | None, number: int, bookmark: bytes
+    ) -> Delivery | None:
+        """Queues a record if there is room. This is most of a put's CPU time, so the usual case calls nothing else."""
+        if type(key) is not str or type(data) is not bytes:
+            data = self.check(key, data)
+        encoded = key.encode()
+        key_bytes = len(encoded)
+        data_bytes = len(data)
+        size = key_bytes + data_bytes
+        if not key_bytes or key_bytes > _KEY_CHARACTERS or size > self._max_record_bytes:
+            self.check(key, data)
+        page = self._page
+        entries = page.entries
+        page_size = page.size + size
+        if page_size > self._room_bytes or len(entries) >= self._room_records or _fork.is_broken:
+            self._check_open()
+            if not self.has_room(size):
+                return None
+        delivery = Delivery()
+        delivery._ledger = page.ledger
+        delivery._ticket = ticket = number or next(self._tickets)
+        if on_delivery is not None:
+            page.ledger.callbacks[ticket] = [functools.partial(on_delivery, delivery)]
+        entry = (ticket, encoded, _pack_header(key_bytes, data_bytes) + encoded + data, bookmark)
         try:
-            self._bytes = size
-            self._entries.append(entry)
-            if not self._is_announced:
-                self._announce()
+            page.size = page_size
+            entries.append(entry)
+            if not page.is_announced:
+                self._announce(page)
         except BaseException:
-            self._announce()  # the interrupted announcement may be missing, and later puts rely on it
+            self._announce(page)  # the interrupted announcement may be missing, and later puts rely on it
             raise
-        if self.refusal is not None:
-            self._withdraw(entry, self.refusal)
-        return True
+        if page.is_sealed and _SEAL in entries[: entries.index(entry)]:
+            self._check_open()
+            return self.offer(key, data, on_delivery, number, bookmark)
+        return delivery
 
-    def has_room(self, entry: Entry) -> bool:
-        if self._takes_any_size and not self._entries:
+    def check(self, key: str, data: Data) -> bytes:
+        """Refuses a bad record. Returns the data as bytes."""
+        if not isinstance(key, str):
+            raise TypeError(f"partition_key must be a str, not {type(key).__name__}")
+        if not 0 < len(key) <= _KEY_CHARACTERS:
+            raise ValueError(f"partition_key must have 1 to {_KEY_CHARACTERS} characters, not {len(key)}")
+        if not isinstance(data, (bytes, str, bytearray, memoryview)):
+            raise TypeError(f"data must be bytes or a str, not {type(data).__name__}")
+        data = data.encode() if isinstance(data, str) else bytes(data)
+        size = len(key.encode()) + len(data)
+        if size > self._max_record_bytes:
+            raise ValueError(
+                f"the record has {size:,} bytes with its key; the stream takes at most {self._max_record_bytes:,}"
+            )
+        return data
+
+    def has_room(self, size: int) -> bool:
+        """Whether an offer would succeed, or raise the refusal."""
+        page = self._page
+        if self._refusal is not None or (self._takes_any_size and not page.entries):
             return True
-        return self._bytes + entry.size <= self._room_bytes and len(self._entries) < self._room_records
+        return page.size + size <= self._room_bytes and len(page.entries) < self._room_records
 
     def set_room(self, records: int, size: int, *, is_empty: bool) -> None:
         """The rest of the buffer has this much room. An empty buffer takes a record of any size."""
@@ -66,26 +136,27 @@ class Inbox:
         self._room_bytes = size
         self._takes_any_size = is_empty
 
-    def take(self) -> list[Entry]:
-        # First, so that a record which misses this call is announced again.
-        self._is_announced = False
-        taken: list[Entry] = []
-        with contextlib.suppress(IndexError):  # a record was withdrawn
-            taken.extend(starmap(self._entries.popleft, repeat((), len(self._entries))))
-        # Until the owner has counted the taken records and calls `set_room`, they use up room here.
-        size = self._bytes
-        self.set_room(self._room_records - len(taken), self._room_bytes - size, is_empty=False)
-        self._bytes = 0
-        return taken
+    def refuse(self, refusal: Exception) -> None:
+        """From now on, offers raise it. The records that are queued already wait for the next `take`."""
+        self._refusal = refusal
+        self._page.seal()
 
-    def _announce(self) -> None:
-        self._is_announced = True
+    def take(self) -> tuple[list[Entry], Ledger]:
+        page = self._page
+        if self._refusal is None:
+            # Until the owner has counted these records and calls `set_room`, they use up room here.
+            self.set_room(self._room_records - len(page.entries), self._room_bytes - page.size, is_empty=False)
+            self._page = _Page(self._loop)
+            page.seal()
+        entries = page.accepted()
+        page.clear()
+        return entries, page.ledger
+
+    def _check_open(self) -> None:
+        _fork.check()
+        if self._refusal is not None:
+            raise self._refusal.with_traceback(None)
+
+    def _announce(self, page: _Page) -> None:
+        page.is_announced = True
         self._loop.call_soon_threadsafe(self._on_first)
-
-    def _withdraw(self, entry: Entry, refusal: Exception) -> None:
-        """The producer has closed during this put, perhaps after its last `take`."""
-        try:
-            self._entries.remove(entry)
-        except (ValueError, IndexError):
-            return  # the loop has taken it, so it gets an outcome
-        raise refusal.with_traceback(None)

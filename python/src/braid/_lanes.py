@@ -2,7 +2,7 @@
 
 Each key's records keep their order, because:
 1. they wait in one lane, that of the shard whose hash range has the key;
-2. a lane has at most one slice in flight, whose records stay at its head until they have an outcome;
+2. a lane has at most one slice in flight, whose refused records return to its head;
 3. a record is sent again only if no later record of its key is, or may be, stored;
 4. after a split or merge, records change their lane only when no lane that ends has a slice in flight. Until the
    producer knows of it, the nodes pass its records on to the right shards.
@@ -12,26 +12,24 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import accumulate
-from operator import attrgetter
 
-from braid._delivery import Entry, ImportEntry
-from braid._errors import BraidError, OutcomeUnknownError, UnavailableError, after_unknown_outcome
+from braid._delivery import Ledger
+from braid._errors import BraidError, OutcomeUnknownError, UnavailableError
 from braid._hash_keys import md5
 from braid._pace import Pace
+from braid._runs import Entry, Run
 from braid._sequence import shard_index
 from braid._transport import backoff
 from braid.v1 import braid_pb2 as v1
 
-Failures = list[tuple[Entry, BraidError]]
+Failures = list[tuple[Run, BraidError]]
 
 _SLICE_RECORDS = 500
 # As much as a log entry holds. A larger call would only keep its shards waiting longer.
 _CALL_BYTES = 1 << 20
-_size = attrgetter("size")
 
 
 @dataclass(frozen=True)
@@ -47,8 +45,9 @@ class Route:
 @dataclass(eq=False)
 class Lane:
     route: Route
-    entries: list[Entry] = field(default_factory=list)
-    is_in_flight: bool = False
+    # The runs in flight are not among these.
+    runs: deque[Run] = field(default_factory=deque)
+    in_flight: Slice | None = None
     pace: Pace = field(default_factory=Pace)
     paused_until: float = -math.inf
     # Calls in a row that stored nothing.
@@ -58,13 +57,14 @@ class Lane:
     cause: BraidError | None = None
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False)
 class Slice:
     lane: Lane
-    entries: list[Entry]
-    size: int
+    runs: list[Run] = field(default_factory=list)
+    records: int = 0
+    size: int = 0
     # The shard's pace has kept records out.
-    is_limited: bool
+    is_limited: bool = False
 
 
 @dataclass(eq=False)
@@ -96,8 +96,6 @@ class Lanes:
         self._lanes: list[Lane] = []
         # The lanes that have records, the least recently served first.
         self._busy: dict[Lane, None] = {}
-        # Waiting records that an earlier call may have stored.
-        self._in_doubt: set[Entry] = set()
         self._calls: Counter[int] = Counter()
         self._next_routes: list[Route] = []
         self._ending: set[Lane] = set()
@@ -118,116 +116,114 @@ class Lanes:
         self._ending = {lane for lane in self._lanes if lane.route not in kept}
         self._try_to_reroute()
 
-    def add(self, entries: list[Entry], now: float) -> None:
-        size = 0
+    def add(self, entries: list[Entry], ledger: Ledger, now: float) -> None:
+        boundaries = self._boundaries
+        parts: defaultdict[int, list[Entry]] = defaultdict(list)
         for entry in entries:
-            entry.queued_at = now
-            size += entry.size
-        self.records += len(entries)
-        self.size += size
-        self._distribute(entries)
+            parts[bisect_right(boundaries, md5(entry[1]).digest())].append(entry)
+        for position, part in parts.items():
+            for first in range(0, len(part), _SLICE_RECORDS):
+                run = Run(part[first : first + _SLICE_RECORDS], ledger, now)
+                self._append(self._lanes[position], run)
+                self.records += len(run)
+                self.size += run.size
 
     def has_records_of(self, time: float) -> bool:
         """Whether a record that was added at or before `time` still lacks an outcome."""
-        return any(lane.entries[0].queued_at <= time for lane in self._busy)
+        return any((lane.in_flight or lane).runs[0].queued_at <= time for lane in self._busy)
 
     def cut(self, now: float, records_max: int) -> Call | None:
         """Returns the next call, if one is due."""
         slices: list[Slice] = []
-        group, size_max = 0, _CALL_BYTES
+        group = 0
+        size_max = _CALL_BYTES
         for lane in self._busy:
             if slices and lane.route.group != group:
                 continue
             if not self._may_send(lane) or self._ready_at(lane) > now:
                 continue
-            if slices and (not records_max or lane.entries[0].size > size_max):
+            if slices and (not records_max or lane.runs[0].first_size > size_max):
                 break
             group = lane.route.group
-            slices.append(self._slice(lane, now, records_max, size_max))
-            records_max -= len(slices[-1].entries)
-            size_max -= slices[-1].size
+            lane.in_flight = self._slice(lane, now, min(records_max, _SLICE_RECORDS), size_max)
+            slices.append(lane.in_flight)
+            records_max -= lane.in_flight.records
+            size_max -= lane.in_flight.size
         if not slices:
             return None
-        for part in slices:
-            part.lane.is_in_flight = True
         self._calls[group] += 1
-        return Call(group, slices, now, min(self._deadline(part.lane, part.entries[0]) for part in slices))
+        return Call(group, slices, now, min(self._deadline(part.lane, part.runs[0]) for part in slices))
 
     def next_wake(self) -> float:
         """When `cut` or `expire` has something to do, if nothing else happens."""
         wake = math.inf
         for lane in self._busy:
-            if not lane.is_in_flight:
-                wake = min(wake, self._deadline(lane, lane.entries[0]) - self._attempt_time)
+            if lane.in_flight is None:
+                wake = min(wake, self._deadline(lane, lane.runs[0]) - self._attempt_time)
             if self._may_send(lane):
                 wake = min(wake, self._ready_at(lane))
         return wake
 
-    def settle(self, call: Call, errors: Mapping[Entry, BraidError], now: float) -> Failures:
+    def settle(self, call: Call, errors: Mapping[Run, BraidError], now: float) -> Failures:
         """Takes the errors of the call's records that are not acknowledged. Returns those that are final."""
         failures: Failures = []
         self._calls[call.group] -= 1
         for part in call.slices:
             lane = part.lane
-            own = {entry: errors[entry] for entry in part.entries if entry in errors} if errors else {}
-            again = self._select_retries(part.entries, own) if own else []
-            retried = set(again)
-            failures += [self._failure(entry, error) for entry, error in own.items() if entry not in retried]
-            if self._in_doubt:
-                self._in_doubt.difference_update(entry for entry in part.entries if entry not in retried)
-            self._in_doubt.update(entry for entry in again if isinstance(own[entry], OutcomeUnknownError))
-            if len(own) < len(part.entries):
+            own = {run: errors[run] for run in part.runs if run in errors}
+            again = self._select_retries(part.runs, own) if own else {}
+            failures += [(run, error) for run, error in own.items() if run not in again]
+            if len(own) < len(part.runs):
                 lane.progress_at = now
                 lane.attempts = 0
             if own:
                 self._pause(lane, list(own.values()), now)
             else:
-                cost = self._cost(len(part.entries), part.size)
-                lane.pace.on_accepted(cost, call.cut_at, was_limited=part.is_limited)
+                lane.pace.on_accepted(self._cost(part.records, part.size), call.cut_at, was_limited=part.is_limited)
                 lane.cause = None
-            lane.is_in_flight = False
-            self._replace_head(lane, len(part.entries), part.size - sum(map(_size, again)), again)
+            lane.in_flight = None
+            lane.runs.extendleft(again)
+            self._forget(lane, [run for run in part.runs if run not in again])
         self._try_to_reroute()
         return failures
 
     def expire(self, now: float) -> Failures:
         """Removes the records whose shard has made no progress for the delivery timeout."""
         failures: Failures = []
-        limit = now + self._attempt_time
-        for lane in list(self._busy):
-            if not lane.is_in_flight and self._deadline(lane, lane.entries[0]) <= limit:
-                expired = [entry for entry in lane.entries if self._deadline(lane, entry) <= limit]
+        for lane in [lane for lane in self._busy if lane.in_flight is None]:
+            expired = []
+            while lane.runs and self._deadline(lane, lane.runs[0]) <= now + self._attempt_time:
+                expired.append(lane.runs.popleft())
+            if expired:
                 error = self._timeout_error(lane)
-                failures += [self._failure(entry, error) for entry in expired]
-                self._replace_head(lane, len(expired), sum(map(_size, expired)), [])
+                failures += [(run, error) for run in expired]
+                self._forget(lane, expired)
         return failures
 
     def fail_waiting(self, error: BraidError) -> Failures:
-        """Removes the records of all lanes that have nothing in flight."""
+        """Removes all records that are not in flight."""
         failures: Failures = []
         for lane in list(self._busy):
-            if not lane.is_in_flight:
-                failures += [self._failure(entry, error) for entry in lane.entries]
-                self._replace_head(lane, len(lane.entries), sum(map(_size, lane.entries)), [])
+            waiting = list(lane.runs)
+            lane.runs.clear()
+            failures += [(run, error) for run in waiting]
+            self._forget(lane, waiting)
         return failures
 
-    def _failure(self, entry: Entry, error: BraidError) -> tuple[Entry, BraidError]:
-        if entry not in self._in_doubt:
-            return entry, error
-        self._in_doubt.remove(entry)
-        return entry, after_unknown_outcome(error)
+    def _append(self, lane: Lane, run: Run) -> None:
+        lane.runs.append(run)
+        self._busy[lane] = None
 
-    def _distribute(self, entries: Iterable[Entry]) -> None:
-        lanes = self._lanes
-        boundaries = self._boundaries
-        for entry in entries:
-            lane = lanes[bisect_right(boundaries, md5(entry.key).digest())]
-            if not lane.entries:
-                self._busy[lane] = None
-            lane.entries.append(entry)
+    def _forget(self, lane: Lane, runs: list[Run]) -> None:
+        """These runs have left the lane, which goes to the end of the line."""
+        self.records -= sum(map(len, runs))
+        self.size -= sum(run.size for run in runs)
+        del self._busy[lane]
+        if lane.runs or lane.in_flight:
+            self._busy[lane] = None
 
     def _try_to_reroute(self) -> None:
-        if not self._next_routes or any(lane.is_in_flight for lane in self._ending):
+        if not self._next_routes or any(lane.in_flight for lane in self._ending):
             return
         known = {lane.route: lane for lane in self._lanes}
         self._lanes = [known.get(route) or Lane(route) for route in self._next_routes]
@@ -238,15 +234,17 @@ class Lanes:
         self._boundaries = [route.start.to_bytes(16, "big") for route in self._next_routes[1:]]
         # A group without a leader must not take the calls of all others.
         self._calls_per_group = max(1, self._rules.max_in_flight // len({route.group for route in self._next_routes}))
-        moved = [entry for lane in self._ending for entry in lane.entries]
+        moved = [single for lane in self._ending for run in lane.runs for single in run.singles()]
         for lane in self._ending:
             self._busy.pop(lane, None)
         self._next_routes = []
         self._ending = set()
-        self._distribute(sorted(moved, key=_order))
+        # In the order of their puts: an import's numbers must also grow in a merged lane.
+        for single in sorted(moved, key=lambda single: (single.queued_at, single.tickets())):
+            self._append(self._lanes[bisect_right(self._boundaries, md5(single.keys()[0]).digest())], single)
 
     def _may_send(self, lane: Lane) -> bool:
-        if lane.is_in_flight or lane in self._ending:
+        if lane.in_flight or lane in self._ending:
             return False
         has_turn = self._calls[lane.route.group] < self._calls_per_group
         return has_turn and sum(self._calls.values()) < self._rules.max_in_flight
@@ -254,37 +252,49 @@ class Lanes:
     def _ready_at(self, lane: Lane) -> float:
         if not lane.pace.is_throttled:
             return lane.paused_until
-        return max(lane.paused_until, lane.pace.ready_at(self._cost(1, lane.entries[0].size)))
+        return max(lane.paused_until, lane.pace.ready_at(self._cost(1, lane.runs[0].first_size)))
 
-    def _deadline(self, lane: Lane, entry: Entry) -> float:
-        return max(entry.queued_at, lane.progress_at) + self._rules.delivery_timeout
+    def _deadline(self, lane: Lane, run: Run) -> float:
+        return max(run.queued_at, lane.progress_at) + self._rules.delivery_timeout
 
     def _cost(self, records: int, size: int) -> float:
         return max(records / self._records_per_s, size / self._bytes_per_s)
 
     def _slice(self, lane: Lane, now: float, records_max: int, size_max: int) -> Slice:
-        entries = lane.entries[: min(records_max, _SLICE_RECORDS)]
-        size = sum([entry.size for entry in entries])
+        """Takes records from the lane's head: at least one."""
         allowance = lane.pace.allowance(now)
-        if size <= size_max and self._cost(len(entries), size) <= allowance:
-            return Slice(lane, entries, size, is_limited=False)
-        sizes = list(accumulate(map(_size, entries)))
-        fitting = max(1, bisect_right(sizes, size_max))
-        allowed = min(int(allowance * self._records_per_s), bisect_right(sizes, allowance * self._bytes_per_s))
-        count = max(1, min(fitting, allowed))
-        return Slice(lane, entries[:count], sizes[count - 1], is_limited=count < fitting)
+        paced_records = min(records_max, int(allowance * self._records_per_s))
+        paced_size = min(size_max, int(allowance * self._bytes_per_s))
+        part = Slice(lane)
+        while lane.runs:
+            run = lane.runs[0]
+            count = run.count_within(paced_records - part.records, paced_size - part.size) or int(not part.runs)
+            if not count:
+                part.is_limited = run.count_within(records_max - part.records, size_max - part.size) > 0
+                break
+            lane.runs.popleft()
+            if count < len(run):
+                run, rest = run.split(count)
+                lane.runs.appendleft(rest)
+            part.runs.append(run)
+            part.records += count
+            part.size += run.size
+        return part
 
-    def _select_retries(self, entries: list[Entry], errors: Mapping[Entry, BraidError]) -> list[Entry]:
-        again, overtaken = [], set()
-        for entry in reversed(entries):
-            error = errors.get(entry)
+    def _select_retries(self, runs: list[Run], errors: Mapping[Run, BraidError]) -> dict[Run, None]:
+        """Returns the runs to send again, the last first."""
+        again: dict[Run, None] = {}
+        overtaken: set[bytes] = set()
+        for run in reversed(runs):
+            error = errors.get(run)
+            keys = run.keys()
             is_unknown = isinstance(error, OutcomeUnknownError)
             may_retry = error is not None and error.retryable and (self._rules.retry_unknown or not is_unknown)
-            if may_retry and entry.key not in overtaken:
-                again.append(entry)
+            if may_retry and overtaken.isdisjoint(keys):
+                again[run] = None
             elif error is None or is_unknown:
-                overtaken.add(entry.key)
-        return again[::-1]
+                overtaken.update(keys)
+        return again
 
     def _pause(self, lane: Lane, errors: list[BraidError], now: float) -> None:
         lane.cause = errors[0]
@@ -303,19 +313,6 @@ class Lanes:
         if lane.pace.is_throttled:
             return BraidError(f"{message}: the shard is throttled", reason="THROTTLED", retryable=True)
         return UnavailableError(f"{message}: the calls before it took too long", retryable=True)
-
-    def _replace_head(self, lane: Lane, count: int, removed_size: int, again: list[Entry]) -> None:
-        lane.entries[:count] = again
-        self.records -= count - len(again)
-        self.size -= removed_size
-        del self._busy[lane]
-        if lane.entries:
-            self._busy[lane] = None
-
-
-def _order(entry: Entry) -> float:
-    """Merged lanes are sorted by this: an import's numbers must grow."""
-    return entry.number if isinstance(entry, ImportEntry) else entry.queued_at
 
 
 def _routes(shards: Sequence[v1.Shard]) -> list[Route]:

@@ -6,11 +6,11 @@ lock while a handler opens a producer, and a handler holds its own while it flus
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import contextlib
 import functools
 import logging
+import os
 import queue
 
 from braid import _threads
@@ -24,11 +24,13 @@ _BACKLOG_MAX = 10_000
 
 
 class Relay(logging.Filter):
-    """Hands the log records of one event loop to a thread of their own."""
+    """Hands the log records of one thread to another."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self._loop = loop
+        self._get_ident = _threads.original("_thread", "get_ident")
+        # With the process id, because a fork reuses the ids of its parent's threads.
+        self._thread: tuple[int, int] | None = None
         self._records: queue.SimpleQueue[logging.LogRecord] = _threads.original("queue", "SimpleQueue")()
 
     def start(self) -> None:
@@ -38,8 +40,12 @@ class Relay(logging.Filter):
         _threads.start(self._run, "braid-log")
         atexit.register(self._drain)
 
+    def adopt_thread(self) -> None:
+        """Relays the records of the calling thread from now on."""
+        self._thread = (os.getpid(), self._get_ident())
+
     def filter(self, record: logging.LogRecord) -> bool:
-        if asyncio._get_running_loop() is not self._loop:
+        if (os.getpid(), self._get_ident()) != self._thread:
             return True
         if self._records.qsize() < _BACKLOG_MAX:
             self._records.put(record)

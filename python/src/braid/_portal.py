@@ -30,10 +30,20 @@ def run(
     """Blocks until the awaitable is done. An interrupt cancels it; if that is too late, the loop calls `undo`."""
     try:
         loop = _running_loop()
-    except RuntimeError:
+    except (RuntimeError, OSError):
         if asyncio.iscoroutine(awaitable):
             awaitable.close()  # otherwise Python warns that it was never awaited
         raise
+    return run_in(loop, awaitable, timeout, undo)
+
+
+def run_in(
+    loop: asyncio.AbstractEventLoop,
+    awaitable: Awaitable[Result],
+    timeout: float | None = None,
+    undo: Callable[[Result], object] | None = None,
+) -> Result:
+    """The same in any loop that another thread runs."""
     call = _Call(awaitable, undo)
     try:
         loop.call_soon_threadsafe(call.start)
@@ -100,16 +110,29 @@ def _running_loop() -> asyncio.AbstractEventLoop:
 
 
 def _start_loop() -> asyncio.AbstractEventLoop:
-    """Several callers may race. Only a loop whose thread has started is published, and the losers stop."""
-    loop = asyncio.new_event_loop()
+    """Several callers may race. The threads of the losers end at once."""
+    relay = Relay()
+    started = _threads.new_latch()
+    errors: list[OSError] = []
 
     def run_loop() -> None:
-        loop.run_forever()
+        relay.adopt_thread()
+        try:
+            # In this thread, because gevent ties a selector to the thread that creates it.
+            loop = asyncio.new_event_loop()
+            winner = _loops.setdefault(os.getpid(), loop)
+        except OSError as error:
+            errors.append(error)
+            return
+        finally:
+            started.set()
+        if winner is loop:
+            loop.run_forever()
         loop.close()
 
+    relay.start()
     _threads.start(run_loop, "braid")
-    Relay(loop).start()
-    winner = _loops.setdefault(os.getpid(), loop)
-    if winner is not loop:
-        loop.call_soon_threadsafe(loop.stop)
-    return winner
+    started.wait(None)
+    if errors:
+        raise errors[0]
+    return _loops[os.getpid()]

@@ -17,11 +17,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from braid import _exit
-from braid._delivery import Ack, Data, Delivery, Entry, ImportEntry, fill, resolve
-from braid._errors import BraidError, DeliveryError, OutcomeUnknownError
+from braid import _exit, _portal
+from braid._delivery import Ack, Delivery
+from braid._errors import BraidError, DeliveryError, OutcomeUnknownError, after_unknown_outcome
 from braid._handle import Handle
-from braid._inbox import Inbox
+from braid._inbox import Data, DeliveryCallback, Inbox
 from braid._lanes import Failures, Lanes, Rules
 from braid._options import check_callback, check_count, check_range, check_timeout, check_wait
 from braid._positions import list_shard_messages
@@ -34,7 +34,6 @@ from braid.v1 import braid_pb2 as v1
 _BUFFERED_RECORDS = 2_000
 # The least time between two look-ups of the stream's shards and limits.
 _REFRESH_INTERVAL = 1.0
-_STOPPED = "the producer stopped before the record was sent"
 
 
 @dataclass(frozen=True)
@@ -79,7 +78,7 @@ class AsyncProducer(Handle):
         self._session = session
         self._options = options
         self._loop = asyncio.get_running_loop()
-        self._inbox = Inbox(self._loop, self._linger)
+        self._inbox = Inbox(self._loop, stream.max_record_bytes, self._linger)
         rules = Rules(options.delivery_timeout, options.max_in_flight, options.retry_unknown)
         self._lanes = Lanes(shards, stream.limits, rules)
         self._sender = Sender(transport, session, self._on_stale_routes)
@@ -103,8 +102,7 @@ class AsyncProducer(Handle):
         self,
         partition_key: str,
         data: Data,
-        *,
-        on_delivery: Callable[[Delivery], object] | None = None,
+        on_delivery: DeliveryCallback | None = None,
         timeout: float | None = None,
     ) -> Awaitable[Ack]:
         """Queues a record, and waits only while the buffer is full. A str is stored as UTF-8.
@@ -117,12 +115,11 @@ class AsyncProducer(Handle):
         Raises:
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
-        entry = fill(Entry(), partition_key, data, self.max_record_bytes, self._loop)
         if on_delivery is not None or timeout is not None:
-            apply_put_options(entry, on_delivery, timeout)
-        if self._waiting_puts or not self._inbox.offer(entry):
-            await self._enqueue(entry, timeout)
-        return entry
+            check_put_options(on_delivery, timeout)
+        if not self._waiting_puts and (delivery := self._inbox.offer(partition_key, data, on_delivery, 0, b"")):
+            return delivery
+        return await self._enqueue(partition_key, data, on_delivery=on_delivery, timeout=timeout)
 
     async def flush(self, timeout: float | None = None) -> None:
         """Waits until all records put so far have an outcome.
@@ -145,20 +142,28 @@ class AsyncProducer(Handle):
         await self._shut_down(timeout)
         self._raise_failures()
 
-    def _import_entry(self, partition_key: str, data: Data) -> ImportEntry:
-        return fill(ImportEntry(), partition_key, data, self.max_record_bytes, self._loop)
-
-    async def _enqueue(self, entry: Entry, timeout: float | None = None) -> None:
-        """Callers take turns, so concurrent puts keep their order."""
-        if not self._waiting_puts and self._inbox.offer(entry):
-            return
+    async def _enqueue(
+        self,
+        key: str,
+        data: Data,
+        number: int = 0,
+        bookmark: bytes = b"",
+        *,
+        on_delivery: DeliveryCallback | None = None,
+        timeout: float | None = None,
+    ) -> Delivery:
+        """Waits for room. Callers take turns, so concurrent puts keep their order."""
+        if not self._waiting_puts and (delivery := self._inbox.offer(key, data, on_delivery, number, bookmark)):
+            return delivery
+        data = self._inbox.check(key, data)
         deadline = None if timeout is None else time.monotonic() + timeout
         self._waiting_puts += 1
         try:
             await self._take_turn(timeout)
             try:
-                while not self._inbox.offer(entry):
-                    await self._wait_for_room(entry, deadline)
+                while not (delivery := self._inbox.offer(key, data, on_delivery, number, bookmark)):
+                    await self._wait_for_room(len(key.encode()) + len(data), deadline)
+                return delivery
             finally:
                 self._admission.release()
         finally:
@@ -175,10 +180,10 @@ class AsyncProducer(Handle):
                 self._admission.release()
             raise
 
-    async def _wait_for_room(self, entry: Entry, deadline: float | None) -> None:
+    async def _wait_for_room(self, size: int, deadline: float | None) -> None:
         self._collect()
         timeout = None if deadline is None else deadline - time.monotonic()
-        if not await self._wait_until(lambda: self._inbox.has_room(entry) or bool(self._inbox.refusal), timeout):
+        if not await self._wait_until(lambda: self._inbox.has_room(size), timeout):
             raise self._full_error()
 
     def _full_error(self) -> TimeoutError:
@@ -221,7 +226,7 @@ class AsyncProducer(Handle):
             raise error from failed.first
 
     async def _shut_down(self, timeout: float | None = None) -> None:
-        self._inbox.refusal = RuntimeError("the producer is closed")
+        self._inbox.refuse(RuntimeError("the producer is closed"))
         with contextlib.suppress(TimeoutError):
             await self._settle(timeout)
         self._give_up(BraidError("the producer was closed before the record was stored"))
@@ -233,7 +238,7 @@ class AsyncProducer(Handle):
             await self._loop.create_future()
         except asyncio.CancelledError:
             if not self._is_stopped:
-                self._inbox.refusal = self._inbox.refusal or BraidError(_STOPPED)
+                self._inbox.refuse(BraidError("the producer stopped before the record was sent"))
                 await self._settle(None)
                 await cancel(self._stop())
                 _exit.unregister(self._flush_at_exit)
@@ -251,8 +256,7 @@ class AsyncProducer(Handle):
     def _abandon(self, transfer: Transfer, error: BraidError) -> None:
         if transfer.is_unanswered:
             error = OutcomeUnknownError(f"no node had responded yet: {error}")
-        errors = transfer.with_doubts(transfer.errors(error))
-        self._fail(self._lanes.settle(transfer.call, errors, time.monotonic()))
+        self._fail(self._lanes.settle(transfer.call, transfer.errors(error), time.monotonic()))
 
     def _stop(self) -> list[asyncio.Task[None]]:
         """Returns the tasks to cancel."""
@@ -265,11 +269,11 @@ class AsyncProducer(Handle):
         if self._is_stopped:
             self._raise_failures()  # `close` was interrupted
         elif self._loop.is_running():
-            asyncio.run_coroutine_threadsafe(self.flush(), self._loop).result()
+            _portal.run_in(self._loop, self.close())
         elif not self._loop.is_closed():
             self._loop.run_until_complete(self.close())
         else:
-            sent = sum(len(transfer.entries) for transfer in self._transfers)
+            sent = sum(transfer.records for transfer in self._transfers)
             unknown = self._failed.unknown - self._reported.unknown + sent
             refused = self._failed.refused - self._reported.refused + len(self._inbox) + self._lanes.records - sent
             if refused or unknown:
@@ -288,7 +292,7 @@ class AsyncProducer(Handle):
             self._linger_timer.cancel()
             self._linger_timer = None
         if not self._is_stopped:
-            self._lanes.add(self._inbox.take(), time.monotonic())
+            self._lanes.add(*self._inbox.take(), time.monotonic())
             self._dispatch()
 
     def _dispatch(self) -> None:
@@ -327,17 +331,19 @@ class AsyncProducer(Handle):
         self._dispatch()
 
     def _fail(self, failures: Failures) -> None:
-        for entry, error in failures:
+        for run, cause in failures:
+            error = after_unknown_outcome(cause) if run.is_in_doubt else cause
             is_unknown = isinstance(error, OutcomeUnknownError)
             failed = self._failed
             first = error if failed is self._reported else failed.first
-            self._failed = _Tally(failed.refused + (not is_unknown), failed.unknown + is_unknown, first)
+            unknown = len(run) if is_unknown else 0
+            self._failed = _Tally(failed.refused + len(run) - unknown, failed.unknown + unknown, first)
             # After an import's failed record, a higher number would make the next run skip it as stored.
-            if self._fatal is None and (isinstance(entry, ImportEntry) or error.reason == "PRODUCER_FENCED"):
+            if self._fatal is None and (run.is_import or error.reason == "PRODUCER_FENCED"):
                 kind = BraidError if is_unknown else type(error)
                 self._fatal = kind(f"the producer stopped after a record failed: {error}", reason=error.reason)
-                self._inbox.refusal = self._inbox.refusal or self._fatal
-            resolve([entry], error)
+                self._inbox.refuse(self._fatal)
+            run.resolve(error)
 
     def _on_stale_routes(self) -> None:
         self._has_stale_routes = True
@@ -362,7 +368,6 @@ class AsyncProducer(Handle):
                 return
 
 
-def apply_put_options(entry: Entry, on_delivery: Callable[[Delivery], object] | None, timeout: float | None) -> None:
+def check_put_options(on_delivery: DeliveryCallback | None, timeout: float | None) -> None:
     check_wait("timeout", timeout)
     check_callback("on_delivery", on_delivery, may_be_async=False)
-    entry._callback = on_delivery

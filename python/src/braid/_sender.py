@@ -10,16 +10,18 @@ import asyncio
 import itertools
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from braid import _slices
-from braid._delivery import Ack, Entry, ImportEntry, Outcome, resolve
+from braid._delivery import Ack, Acks
 from braid._errors import BraidError, OutcomeUnknownError, after_unknown_outcome, record_error
 from braid._lanes import Call
+from braid._runs import Run
+from braid._sequence import shard_id
 from braid._transport import FALLBACK_TIME, Effect, Transport, backoff
 from braid.v1 import braid_pb2 as v1
 
-Errors = dict[Entry, BraidError]
+Errors = dict[Run, BraidError]
 
 # The most records in a call of PutRecords, or in one with numbers; and in any other call.
 _PUT_RECORDS_MAX = 500
@@ -64,38 +66,40 @@ class Transfer:
 
     def __init__(self, call: Call, stream: str, session: Session | None) -> None:
         self.call = call
-        self.entries: list[Entry] = []
+        self.records = sum(part.records for part in call.slices)
         self.request = v1.AppendSlicesRequest(stream_name=stream)
-        # The records that an attempt may have stored.
-        self.in_doubt: set[Entry] = set()
         # An attempt has begun, and has not ended.
         self.is_unanswered = False
         for part in call.slices:
-            self.entries += part.entries
-            frames = b"".join([entry.frame for entry in part.entries])
-            self.request.slices.add(shard_index=part.lane.route.shard_index, records=frames)
+            records = b"".join([run.encoded() for run in part.runs])
+            self.request.slices.add(shard_index=part.lane.route.shard_index, records=records)
         if session is not None:
             self._number(session)
 
-    def errors(self, error: BraidError) -> Errors:
-        """The same error for each record that is not acknowledged."""
-        return {entry: error for entry in self.entries if not entry.done()}
+    def runs(self) -> list[Run]:
+        return [run for part in self.call.slices for run in part.runs]
 
-    def with_doubts(self, errors: Errors) -> Errors:
-        return {entry: after_unknown_outcome(why) if entry in self.in_doubt else why for entry, why in errors.items()}
+    def errors(self, error: BraidError) -> Errors:
+        """The same error for each run that is not acknowledged."""
+        return {run: error for run in self.runs() if not run.is_done}
+
+    def split(self) -> list[Run]:
+        """Gives each record a run of its own, so that their outcomes can differ."""
+        for part in self.call.slices:
+            part.runs = [single for run in part.runs for single in run.singles()]
+        return self.runs()
 
     def _number(self, session: Session) -> None:
-        self.request.producer.name = session.name
-        for part in self.call.slices:
-            route = part.lane.route
-            self.request.producer.hash_key_ranges.add(
-                starting_hash_key=str(route.start), ending_hash_key=str(route.end)
-            )
-        if imported := [entry for entry in self.entries if isinstance(entry, ImportEntry)]:
-            self.request.numbers.extend([entry.number for entry in imported])
-            self.request.bookmarks.extend([entry.bookmark for entry in imported])
-        else:
-            self.request.numbers.extend(session.take_numbers(len(self.entries)))
+        request = self.request
+        request.producer.name = session.name
+        for route in (part.lane.route for part in self.call.slices):
+            request.producer.hash_key_ranges.add(starting_hash_key=str(route.start), ending_hash_key=str(route.end))
+        for run in self.runs():
+            if run.is_import:
+                request.numbers.extend(run.tickets())
+                request.bookmarks.extend(run.bookmarks())
+            else:
+                request.numbers.extend(session.take_numbers(len(run)))
 
 
 class Sender:
@@ -119,15 +123,16 @@ class Sender:
             if session:
                 transfer.request.producer.epoch = session.epoch
             errors = await self._attempt(transfer)
-            transfer.in_doubt.update(entry for entry, why in errors.items() if isinstance(why, OutcomeUnknownError))
+            for run, error in errors.items():
+                run.is_in_doubt |= isinstance(error, OutcomeUnknownError)
             if session is None or not errors:
                 return errors
-            is_in_doubt = not transfer.in_doubt.isdisjoint(errors)
+            is_in_doubt = any(run.is_in_doubt for run in errors)
             may_repeat = await self._renew(session, transfer, errors)
             may_repeat |= is_in_doubt and any(error.retryable for error in errors.values())
             wait = backoff(next(attempts), max(error.retry_after for error in errors.values()))
             if not may_repeat or time.monotonic() + wait >= transfer.call.deadline:
-                return transfer.with_doubts(errors)
+                return {run: after_unknown_outcome(why) if run.is_in_doubt else why for run, why in errors.items()}
             await asyncio.sleep(wait)
 
     async def _renew(self, session: Session, transfer: Transfer, errors: Errors) -> bool:
@@ -154,8 +159,8 @@ class Sender:
     def _falls_back(self) -> bool:
         return time.monotonic() < self._fallback_until
 
-    async def _exchange(self, transfer: Transfer) -> list[tuple[int, Outcome]]:
-        """Returns the outcomes, each with its number of consecutive records."""
+    async def _exchange(self, transfer: Transfer) -> Acks | list[Ack | BraidError]:
+        """Returns each record's outcome."""
         if not self._falls_back():
             try:
                 return await self._append_slices(transfer)
@@ -163,17 +168,15 @@ class Sender:
                 if error.reason != "UNSUPPORTED":
                     raise
                 self._fallback_until = time.monotonic() + FALLBACK_TIME
-        if len(transfer.entries) > _PUT_RECORDS_MAX:
+        if transfer.records > _PUT_RECORDS_MAX:
             raise BraidError("the node lacks AppendSlices", reason="UNSUPPORTED", retryable=True)
         timeout = transfer.call.deadline - time.monotonic()
         response = await self._transport.attempt(
             _to_put_records(transfer.request), v1.PutRecordsResponse, Effect.ONCE, timeout
         )
-        return [
-            (1, record_error(result) or Ack(result.shard_id, result.sequence_number)) for result in response.records
-        ]
+        return [record_error(result) or Ack(result.shard_id, result.sequence_number) for result in response.records]
 
-    async def _append_slices(self, transfer: Transfer) -> list[tuple[int, Outcome]]:
+    async def _append_slices(self, transfer: Transfer) -> Acks | list[Ack | BraidError]:
         call = transfer.call
         # After a failure, the next attempt asks the client's current node again.
         leader = self._leaders.pop(call.group, "")
@@ -183,40 +186,58 @@ class Sender:
         self._leaders[call.group] = response.leader_address or leader
         if response.leader_address not in ("", leader):
             self._on_stale()
-        return [(run.count, run if run.HasField("first") else _run_error(run)) for run in response.runs]
+        if all(run.HasField("first") for run in response.runs):
+            return Acks(response.runs)
+        return [outcome for run in response.runs for outcome in _outcomes(run)]
 
-    def _acknowledge(self, transfer: Transfer, outcomes: list[tuple[int, Outcome]]) -> Errors:
-        entries = transfer.entries
-        if (answered := sum(count for count, _ in outcomes)) != len(entries):
-            raise OutcomeUnknownError(f"got {answered} results for {len(entries)} records")
-        errors: Errors = {}
-        cause: BraidError | None = None
-        start = 0
-        for count, outcome in outcomes:
-            run = entries[start : start + count]
-            start += count
-            if not isinstance(outcome, BraidError):
-                resolve(run, outcome)
-                continue
-            # The records behind a refused one wait for the same reason.
-            if outcome.reason != "PREDECESSOR_REFUSED" or cause is None:
-                cause = outcome if outcome.retryable and not isinstance(outcome, OutcomeUnknownError) else None
-            errors.update((entry, cause or outcome) for entry in run if not entry.done())
-        if _has_changed_shards(transfer.call, errors.values()):
+    def _acknowledge(self, transfer: Transfer, outcomes: Acks | list[Ack | BraidError]) -> Errors:
+        if len(outcomes) != transfer.records:
+            raise OutcomeUnknownError(f"got {len(outcomes)} results for {transfer.records} records")
+        if _has_changed_shards(transfer.call, outcomes):
             self._on_stale()
-        return errors
+        if not isinstance(outcomes, Acks):
+            return _acknowledge_some(transfer.split(), outcomes)
+        first_index = 0
+        for run in transfer.runs():
+            run.resolve(outcomes, first_index)
+            first_index += len(run)
+        return {}
 
 
-def _run_error(run: v1.AppendRun) -> BraidError:
-    return record_error(run.failure) or OutcomeUnknownError("the node named no position for appended records")
+def _outcomes(run: v1.AppendRun) -> list[Ack | BraidError]:
+    if run.HasField("first"):
+        acks = Acks([run])
+        return [acks[index] for index in range(run.count)]
+    error = record_error(run.failure) or OutcomeUnknownError("the node named no position for appended records")
+    return [error] * run.count
 
 
-def _has_changed_shards(call: Call, errors: Iterable[BraidError]) -> bool:
+def _acknowledge_some(singles: list[Run], outcomes: list[Ack | BraidError]) -> Errors:
+    errors: Errors = {}
+    cause: BraidError | None = None
+    for single, outcome in zip(singles, outcomes):
+        if isinstance(outcome, Ack):
+            single.resolve([outcome])
+            continue
+        # The records behind a refused one wait for the same reason.
+        if outcome.reason != "PREDECESSOR_REFUSED":
+            cause = outcome if outcome.retryable and not isinstance(outcome, OutcomeUnknownError) else None
+        if not single.is_done:
+            errors[single] = cause or outcome
+    return errors
+
+
+def _has_changed_shards(call: Call, outcomes: Acks | list[Ack | BraidError]) -> bool:
+    """Judges by each slice's first record."""
+    first_index = 0
     for part in call.slices:
-        outcome = part.entries[0]._outcome
-        if isinstance(outcome, v1.AppendRun) and outcome.first.shard_index != part.lane.route.shard_index:
+        outcome = outcomes[first_index]
+        first_index += part.records
+        if isinstance(outcome, Ack) and outcome.shard_id != shard_id(part.lane.route.shard_index):
             return True
-    return any(error.reason in ("SHARD_CLOSED", "WRONG_RANGE") for error in errors)
+        if isinstance(outcome, BraidError) and outcome.reason in ("SHARD_CLOSED", "WRONG_RANGE"):
+            return True
+    return False
 
 
 def _to_put_records(slices: v1.AppendSlicesRequest) -> v1.PutRecordsRequest:

@@ -16,16 +16,16 @@ from braid.v1 import braid_pb2 as v1
 
 # The flags, a spare byte, and the lengths of the key and the data. No flag is set without an explicit hash key.
 HEADER = struct.Struct("<2xHI")
-HEADER_BYTES = HEADER.size
 
 
-def split(frames: bytes) -> tuple[list[str], list[bytes]]:
+def split(records: bytes) -> tuple[list[str], list[bytes]]:
     """Returns the records' keys and their data."""
     keys, data = [], []
-    # This takes half the time of slicing `frames`.
-    read = io.BytesIO(frames).read
+    # This takes half the time of slicing `records`.
+    read = io.BytesIO(records).read
     unpack = HEADER.unpack
-    while header := read(HEADER_BYTES):
+    header_bytes = HEADER.size
+    while header := read(header_bytes):
         key_bytes, data_bytes = unpack(header)
         keys.append(read(key_bytes).decode())
         data.append(read(data_bytes))

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Union
 
 from google.protobuf.message import Message
 
-from braid._delivery import Data
 from braid._descriptions import GroupDescription, Limits, Shard, StreamDescription
 from braid._errors import (
     AlreadyExistsError,
@@ -25,6 +24,7 @@ from braid._errors import (
 from braid._group import AsyncGroupConsumer, GroupOptions
 from braid._handle import opens
 from braid._import import Import, ImportSummary
+from braid._inbox import Data
 from braid._options import check_count, check_name, check_range
 from braid._positions import Start, beginnings, list_shard_messages, list_shards, resolve, starting_position
 from braid._producer import AsyncProducer, ProducerOptions
@@ -122,8 +122,8 @@ class AsyncStream:
             async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._session, input_number)
                 async for partition_key, data in _iterate(records):
-                    for entry in resumed.push(writer._import_entry(partition_key, data)):
-                        await writer._enqueue(entry)
+                    for entry in resumed.push(partition_key, writer._inbox.check(partition_key, data)):
+                        await writer._enqueue(*entry)
                 summary = resumed.finish()
         except BraidError:
             await self._check_not_restored(cluster)

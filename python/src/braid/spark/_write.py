@@ -16,8 +16,8 @@ from pyspark.sql.datasource import DataSourceArrowWriter, DataSourceStreamArrowW
 from pyspark.sql.types import BinaryType, StringType, StructType
 
 from braid._blocking import Stream
-from braid._delivery import Data
 from braid._errors import BraidError
+from braid._inbox import Data
 from braid._options import check_count, check_name
 from braid._stream import AsyncStream
 from braid.spark._options import Options
