@@ -134,6 +134,7 @@ class Proxy:
 
     def __init__(self, port):
         self._port, self._sockets, self._lost = port, [], ()
+        self.request_bytes = 0
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -168,6 +169,8 @@ class Proxy:
     def _forward(self, source, destination, direction):
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
+                if direction == "requests":
+                    self.request_bytes += len(data)
                 if direction not in self._lost:
                     destination.sendall(data)
             destination.shutdown(socket.SHUT_WR)

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 
+import braid
 import pytest
 from cluster import BOUND_S, UNLIMITED, Cluster, Proxy
 
@@ -55,6 +56,20 @@ def stream(new_stream):
 def proxy(cluster):
     with contextlib.closing(Proxy(cluster.ports[0])) as started:
         yield started
+
+
+@pytest.fixture
+def without_calls(monkeypatch):
+    """Sends these calls to a path that the nodes lack, so they respond as an older version does."""
+    path = braid._transport._path
+
+    def remove(*names):
+        def changed(request):
+            return path(request) + ("Unknown" if path(request).endswith(names) else "")
+
+        monkeypatch.setattr(braid._transport, "_path", changed)
+
+    return remove
 
 
 @pytest.fixture

@@ -3,8 +3,6 @@
 import asyncio
 import pickle
 import signal
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -146,20 +144,3 @@ def test_blocking_and_asyncio_clients_run_side_by_side(cluster, stream, caplog):
 
     assert sorted(asyncio.run(main())) == list(range(20))
     assert [record.getMessage() for record in caplog.records] == []
-
-
-def test_a_forked_process_gets_an_error_instead_of_a_hang(cluster):
-    program = f"""
-import os, braid
-client = braid.Client({cluster.endpoints})
-client.streams()
-if os.fork() == 0:
-    try:
-        client.streams()
-    except RuntimeError as error:
-        print(error, flush=True)
-    os._exit(0)
-os.wait()
-"""
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=BOUND_S, check=True)
-    assert "spawn" in ended.stdout

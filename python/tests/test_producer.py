@@ -1,4 +1,7 @@
 import asyncio
+import functools
+import inspect
+import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import braid
@@ -169,3 +172,96 @@ def test_exactly_once_through_killed_nodes_and_resharding(cluster, new_stream):
         disturbing.result()
     write(stream, range(count, count + 100))
     assert_once_and_in_order(stored(stream), range(count + 100))
+
+
+@pytest.mark.parametrize("name", [None, "fallback"])
+def test_a_node_without_slices_gets_single_records(stream, without_calls, name):
+    without_calls("AppendSlices")
+    with stream.producer(exactly_once=name, linger=1) as producer:
+        deliveries = [producer.put(*record) for record in records(range(1500))]
+    assert_once_and_in_order(stored(stream), range(1500))
+    assert {delivery.result().sequence_number for delivery in deliveries} == set(stream.to_pandas().sequence_number)
+
+
+def test_a_producer_learns_of_new_shards(stream):
+    def has_learnt():
+        for key, data in records(next(numbers) for _ in range(100)):
+            producer.put(key, data)
+        return len(producer._inner._lanes) == 4
+
+    numbers = itertools.count()
+    with stream.producer(exactly_once="p") as producer:
+        stream.scale(4)
+        wait_for("it has a lane for each shard", has_learnt)
+        has_learnt()
+    assert_once_and_in_order(stored(stream), range(next(numbers)))
+
+
+def test_callbacks_get_each_outcome_before_the_flush_returns(stream, caplog):
+    def blocks(delivery):
+        producer.put("key", "101", on_delivery=done.append)
+        producer.flush()
+
+    done = []
+    with stream.producer() as producer:
+        deliveries = [producer.put("key", str(number), on_delivery=done.append) for number in range(100)]
+        producer.flush()
+        assert done == deliveries
+        assert [delivery.result(0).sequence_number for delivery in done] == list(stream.to_pandas().sequence_number)
+        producer.put("key", "100", on_delivery=blocks).result(BOUND_S)
+        producer.flush()
+        assert stored(stream) == list(range(102))
+        wait_for("the error is logged", lambda: "an on_delivery callback must not block" in caplog.text)
+        stream.delete()
+        producer.put("key", "refused", on_delivery=done.append)
+        with pytest.raises(braid.DeliveryError):
+            producer.flush()
+    with pytest.raises(braid.NotFoundError):
+        done[-1].result(0)
+
+
+def test_bad_arguments_of_put_and_flush_are_refused(stream):
+    with stream.producer() as producer:
+        for callback in (7, asyncio.sleep):
+            with pytest.raises(TypeError, match="on_delivery"):
+                producer.put("key", "1", on_delivery=callback)
+        for call in (functools.partial(producer.put, "key", "1"), producer.flush, producer.close):
+            with pytest.raises(ValueError, match="timeout"):
+                call(timeout=-1)
+    assert stored(stream) == []
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_put_flush_and_close_end_at_their_timeouts(stream, proxy, is_async):
+    async def finish(result):
+        return await result if inspect.iscoroutine(result) else result
+
+    async def main():
+        client = (braid.AsyncClient if is_async else braid.Client)(proxy.endpoint, request_timeout=BOUND_S)
+        opening = client.stream(stream.name).producer(max_buffered_bytes=8)
+        producer = await opening if is_async else opening
+        with proxy.losing("requests"):
+            sent = await finish(producer.put("key", "1"))
+            with pytest.raises(TimeoutError, match="1 records are still on their way"):
+                await finish(producer.flush(timeout=0.1))
+            queued = await finish(producer.put("key", "2"))
+            with pytest.raises(TimeoutError, match="not queued"):
+                await finish(producer.put("key", "3", timeout=0.1))
+            assert not sent.done()
+            with pytest.raises(braid.DeliveryError, match="1 records were refused, and 1 may"):
+                await finish(producer.close(timeout=0.1))
+        with pytest.raises(braid.OutcomeUnknownError):
+            sent.result(0)
+        with pytest.raises(braid.BraidError, match="closed before"):
+            queued.result(0)
+        await finish(client.close())
+
+    asyncio.run(main())
+
+
+def test_the_delivery_timeout_ends_an_attempt(stream, proxy):
+    with braid.Client(proxy.endpoint, request_timeout=10 * BOUND_S) as client:
+        producer = client.stream(stream.name).producer(delivery_timeout=0.3)
+        with proxy.losing("requests"), pytest.raises(braid.DeliveryError):
+            producer.put("key", "1")
+            producer.flush(timeout=5)

@@ -1,12 +1,13 @@
 """Readers, and time ranges as tables."""
 
 import json
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 
 import braid
 import pytest
-from cluster import BOUND_S, wait_for
+from cluster import BOUND_S, Cluster, wait_for
 from counting import assert_once_and_in_order, reshard, stored, take, write
 
 
@@ -92,13 +93,75 @@ def test_closing_ends_an_iteration_in_another_thread(stream):
         assert reading.result(BOUND_S) == []
 
 
-def test_a_node_that_cannot_fetch_is_read_by_subscription(stream, monkeypatch):
-    path = braid._transport._path
-    monkeypatch.setattr(braid._transport, "_path", lambda request: path(request).replace("FetchRecords", "Unknown"))
+@pytest.mark.parametrize("missing", [["WatchShards"], ["FetchRecords", "WatchShards"]], ids=str)
+def test_a_node_that_lacks_a_call_is_polled(stream, without_calls, missing):
+    without_calls(*missing)
     write(stream, range(100))
-    reshard(stream)
-    write(stream, range(100, 200))
+    with stream.reader() as reader:
+        numbers = take(reader, 100)
+        reshard(stream)
+        write(stream, range(100, 200))
+        assert_once_and_in_order(numbers + take(reader, 100), range(200))
     assert_once_and_in_order(stored(stream), range(200))
+
+
+def test_a_policy_without_subscriptions_is_enough(tmp_path):
+    with Cluster(tmp_path, 1, secured=True) as cluster, cluster.client() as admin:
+
+        def access(*arguments):
+            flags = [f"--ca={cluster.credentials['ca']}", f"--key-file={cluster.credentials['key_file']}"]
+            return subprocess.check_output(cluster.command("access", *arguments, *flags), text=True, timeout=BOUND_S)
+
+        clicks = admin.stream("clicks")
+        clicks.create(2, limits=braid.Limits(read_calls_per_s=100))
+        write(clicks, range(100))
+        access("user", "set", "ann", "--allow=kinesis:Get*", "--allow=kinesis:ListShards", "--stream=clicks")
+        with cluster.client(key_file=None, key=access("key", "create", "ann")) as ann:
+            stream = ann.stream("clicks")
+            assert_once_and_in_order(list(stream.to_pandas().data.map(int)), range(100))
+            with stream.reader("latest") as reader, stream.group("billing") as member:
+                write(clicks, range(100, 200))
+                assert_once_and_in_order(take(reader, 100), range(100, 200))
+                assert_once_and_in_order(take(member, 200), range(200))
+                member.commit()
+
+
+def test_only_a_named_reader_has_a_lag_even_if_it_starts_behind(new_stream, cli):
+    stream = new_stream(1)
+    with stream.producer() as producer:
+        for _ in range(4000):
+            producer.put("key", bytes(1000))
+    with stream.reader(name="billing", max_batch_records=10) as named, stream.reader(max_batch_records=10) as unnamed:
+        assert named.poll(BOUND_S) and unnamed.poll(BOUND_S) and stream.to_arrow()
+        (row,) = wait_for("the lag is known", lambda: cli("consumer", "lag", stream.name)[0])
+    assert row["consumer"] == "billing"
+    assert 2000 < row["unread_records"] < 4000
+
+
+def test_a_reader_takes_one_subscription_for_each_raft_group(new_stream, monkeypatch):
+    watch, watches = braid._transport.Transport.watch, {}
+
+    def note(transport, request):
+        watches[request.group] = list(request.shard_ids)
+        return watch(transport, request)
+
+    monkeypatch.setattr(braid._transport.Transport, "watch", note)
+    stream = new_stream(40)
+    with stream.reader() as reader:
+        wait_for("all shards are watched", lambda: sum(map(len, watches.values())) == 40)
+        write(stream, range(200))
+        assert_once_and_in_order(take(reader, 200), range(200))
+    assert len(watches) <= 3
+
+
+def test_records_are_the_same_in_both_encodings(stream, without_calls):
+    with stream.producer() as producer:
+        for number in range(40):
+            producer.put("ké" * (number + 1), bytes(number)).result(BOUND_S)
+    encoded = stream.to_arrow()
+    without_calls("FetchRecords")
+    assert stream.to_arrow() == encoded
+    assert encoded.num_rows == 40
 
 
 def test_readers_of_one_name_share_its_rate_without_errors(new_stream):
