@@ -96,6 +96,18 @@ def test_closing_the_client_revokes_in_the_callers_thread(cluster, new_stream):
     assert committed(stream) == batch.records[-1].sequence_number
 
 
+def test_a_callback_may_close_its_member_but_not_poll(stream):
+    def on_assign(shard_ids):
+        with pytest.raises(RuntimeError, match="poll was called while"):
+            member.poll(0)
+        member.close()
+
+    revoked = []
+    member = stream.group("billing", on_assign=on_assign, on_revoke=revoked.append)
+    assert member.poll(BOUND_S) is None
+    assert (revoked, members(stream)) == ([[shard.id for shard in stream.shards()]], [])
+
+
 def test_asyncio_awaits_its_callbacks(cluster, stream):
     async def main():
         async def on_revoke(shard_ids):

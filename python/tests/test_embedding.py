@@ -96,6 +96,7 @@ for message in ("first", "fail", "last"):
     run(cluster, stream, HANDLER + program)
     frame = stream.to_pandas()
     assert list(frame[frame.partition_key == "app"].data) == [b"first", b"fail", b"last"]
+    assert set(frame.partition_key) == {"app", "braid"}, "no call has caused another"
     assert any(b"ZeroDivisionError" in data for data in frame[frame.partition_key == "braid"].data)
 
 

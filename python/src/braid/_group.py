@@ -188,15 +188,15 @@ class AsyncGroupConsumer(Consumer):
         return time.monotonic() - self._last_heard < self._session
 
     def _next_notice(self) -> Notice | None:
-        self._finish_notice()
+        self._finish_notice(is_closing=False)
         return self._rebalancing.next_notice(self._leases)
 
     async def _last_notice(self) -> Notice | None:
-        self._finish_notice()
+        self._finish_notice(is_closing=True)
         return None if self._closed else self._rebalancing.last_notice()
 
-    def _finish_notice(self) -> None:
-        for lease in self._rebalancing.finish_notice():
+    def _finish_notice(self, *, is_closing: bool) -> None:
+        for lease in self._rebalancing.finish_notice(is_closing=is_closing):
             lease.is_revoked = True
             self._uncommitted.discard(lease)
             self._urgent.set()

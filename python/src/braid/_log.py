@@ -47,7 +47,9 @@ class Relay(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if (os.getpid(), self._get_ident()) != self._thread:
             return True
-        if self._records.qsize() < _BACKLOG_MAX:
+        # gRPC has a debug message for every call. With a handler that writes to Braid, each would cause the next.
+        is_wanted = record.name == log.name or record.levelno > logging.DEBUG
+        if is_wanted and self._records.qsize() < _BACKLOG_MAX:
             self._records.put(record)
         return False
 

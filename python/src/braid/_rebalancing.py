@@ -69,10 +69,11 @@ class Rebalancing:
         is_announced = self._announced.get(lease.shard_id) is lease or (self._notice and lease in self._notice.leases)
         return self._on_revoke is not None and bool(is_announced)
 
-    def finish_notice(self) -> list[Lease]:
+    def finish_notice(self, *, is_closing: bool) -> list[Lease]:
         """Applies a notice that the application has got. Returns the leases for which `on_revoke` has run."""
         notice = self._notice
-        if notice is None or not notice.is_done:
+        # The callback itself, or a signal handler that interrupts it, may close the member.
+        if notice is None or not (notice.is_done or (is_closing and notice.is_running)):
             return []
         self._notice = None
         if not notice.is_revocation:
@@ -97,9 +98,7 @@ class Rebalancing:
         return self._notice
 
     def last_notice(self) -> Notice | None:
-        """Revokes all shards, for `close`. There is none if a callback closes the member."""
-        if self.is_in_callback:
-            return None
+        """Revokes all shards, for `close`."""
         self._notice = None
         self.note_change()
         return self.next_notice({})
