@@ -17,6 +17,7 @@ _INTERVAL = 0.05
 _SLICE_MAX = 0.25
 # A shard saves up this much of its allowance.
 _BURST = 1.0
+# The share grows by this for each `_INTERVAL` of accepted cost, and shrinks to this part at each refusal.
 _INCREASE = 0.01
 _DECREASE = 0.7
 # Beside a rival that never backs off, a smaller share would starve.
@@ -49,7 +50,8 @@ class Pace:
             self._window *= 2 if was_limited else 1
             return
         self._spent_until = max(self._spent_until, sent_at - _BURST) + min(cost / self._share, max(cost, _BURST))
-        self._share += _INCREASE if was_limited else 0
+        if was_limited:
+            self._share += _INCREASE * min(max(cost, _INTERVAL), _SLICE_MAX) / _INTERVAL
 
     def on_throttled(self, now: float) -> None:
         self.is_throttled = True
