@@ -135,11 +135,15 @@ fn hint_for(reason: Reason) -> Option<&'static str> {
             "`braid stream update STREAM --any-producer` lets everybody write to it, and `--only-producer NAME` another one.",
         ),
         Reason::NotLast => Some("Read what came after the record that you know, and try again after the last one."),
-        Reason::Throttled => Some("The shard's rate is used up. Write slower, or use a stream with more shards."),
+        Reason::Throttled => {
+            Some("The rate is used up. Write slower; if it is a shard's, use a stream with more shards.")
+        }
         Reason::Unauthenticated => Some("Give a valid access key: --key-file FILE, or BRAID_KEY=ID:SECRET."),
         Reason::ResourceExists => Some("Choose another name, or change it with `update`."),
         Reason::VersionConflict => Some("Somebody changed it at the same time. Repeat the command."),
-        Reason::UserNotFound => Some("`braid access user list` shows the users and their keys."),
+        Reason::UserNotFound => {
+            Some("`braid access user list` shows the users and their keys, and `role list` the roles.")
+        }
         Reason::Damaged => Some(
             "A node repairs its log from another replica. `braid storage repair` puts an object back. See docs/operate/operations.md, \"Corrupt data\".",
         ),

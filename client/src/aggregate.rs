@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use md5::{Digest, Md5};
 use prost::Message;
 
-pub(crate) const MAGIC: [u8; 4] = [0xf3, 0x89, 0x9a, 0xc2];
+pub(crate) const MAGIC: [u8; 4] = braid_stream::record::AGGREGATE_MAGIC;
 const DIGEST_BYTES: usize = 16;
 
 /// Maximum bytes of keys in one aggregate, counted once per record: a small aggregate could refer to a long key very

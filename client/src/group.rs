@@ -342,7 +342,8 @@ impl GroupConsumer {
     }
 
     /// Waits until the cluster has stored what is processed: all batches so far, including the last one. With
-    /// [`GroupOptions::manual`], it stores only what [`processed`](GroupConsumer::processed) has named.
+    /// [`GroupOptions::manual`], it stores only what [`processed`](GroupConsumer::processed) has named. A shard's end is stored
+    /// a moment later, so after a crash it may come again, without records.
     ///
     /// Cancel-safe: if it is dropped, the member still commits in the background.
     ///
@@ -410,10 +411,16 @@ impl GroupConsumer {
     }
 
     /// With [`GroupOptions::manual`]: everything up to this record of the shard is processed, including all records of
-    /// its aggregate. If the member has lost the shard, the next [`commit`](GroupConsumer::commit) fails.
+    /// its aggregate. If the member has lost the shard, or the record is another shard's, the next
+    /// [`commit`](GroupConsumer::commit) fails.
     pub fn processed(&self, shard: ShardId, record: SequenceNumber) {
         let finished = |before: Option<Progress>| before.is_some_and(|it| it.finished);
-        self.report(shard, |before| Progress { after: Some(record), finished: finished(before) });
+        if record.shard_index != shard.0 {
+            self.shared.lock().uncommitted = Some(shard);
+            return;
+        }
+        let after = |before: Option<Progress>| before.and_then(|it| it.after).max(Some(record));
+        self.report(shard, |before| Progress { after: after(before), finished: finished(before) });
     }
 
     /// With [`GroupOptions::manual`]: the shard is closed ([`ShardRecords::end_of_shard`]), and all of it is processed. The

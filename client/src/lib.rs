@@ -47,7 +47,9 @@ pub mod testing;
 mod wire;
 
 pub use access_key::{AccessKey, KeyLimits};
-pub use admin::access::{AccessExplained, AccountUsage, Quota, UnscopedUser, User, UserKey};
+pub use admin::access::{
+    AccessExplained, AccountShare, AccountShares, AccountUsage, Quota, UnscopedUser, User, UserKey,
+};
 pub use admin::balancer::{BalancerStatus, BalancerStep};
 pub use admin::cluster::{
     ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, LinkFault, NewNode, NodeDebug,
@@ -62,6 +64,7 @@ pub use admin::health::{FailedCheck, HealthCheck};
 pub use admin::keyed::{HomeGroup, HomeUsage};
 pub use admin::procedures::{ClusterKeyUse, NodeKeys};
 pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};
+pub use admin::roles::{Issuer, Role};
 pub use admin::shards::{HotKey, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
 pub use admin::storage::{StorageStatus, StreamStorage};
 pub use admin::streams::{

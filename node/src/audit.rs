@@ -152,7 +152,7 @@ impl AuditLog {
         self.add_within(QUEUE_MAX, at_ms, event);
     }
 
-    /// Adds a call that has read or written records.
+    /// Adds a call that has read or written records, or one of a role's subject.
     pub fn add_use(&self, at_ms: u64, event: Event) {
         self.add_within(USES_MAX, at_ms, event);
     }
@@ -172,8 +172,9 @@ impl AuditLog {
 
     fn line(&self, chain: &Chain, at_ms: u64, event: Event) -> String {
         let time = DateTime::from_timestamp_millis(at_ms.cast_signed()).unwrap_or_default();
+        let kind = if event.principal.session().is_some() { "AssumedRole" } else { "IAMUser" };
         let identity = match &event.principal.who {
-            Who::User(user) => json!({ "type": "IAMUser", "arn": user.arn(), "accessKeyId": user.key() }),
+            Who::User(user) => json!({ "type": kind, "arn": user.arn(), "accessKeyId": user.key() }),
             Who::Anybody => json!({ "type": "Anybody" }),
             Who::Node => json!({ "type": "Node" }),
         };

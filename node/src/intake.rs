@@ -42,6 +42,8 @@ pub enum Refusal {
     NoRoom,
     /// It ended before its end.
     Broken,
+    /// It says that it is compressed with gzip, and is not.
+    NotGzip,
 }
 
 impl fmt::Display for Refusal {
@@ -52,6 +54,7 @@ impl fmt::Display for Refusal {
                 f.write_str("the node holds as many bytes of requests as it may (max_request_bytes); try again")
             }
             Refusal::Broken => f.write_str("the request ended before its end"),
+            Refusal::NotGzip => f.write_str("the request is not valid gzip"),
         }
     }
 }
@@ -68,17 +71,11 @@ impl Intake {
         B: Body<Data = Bytes> + Unpin,
     {
         let (mut frames, mut small, mut len) = (Vec::new(), BytesMut::new(), 0);
-        let mut room = self.room.hold_nothing();
+        let mut room = self.no_room_yet();
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|_| Refusal::Broken)?.into_data() else { continue };
             len += data.len();
-            if len > bytes_max {
-                return Err(Refusal::TooLong(bytes_max));
-            }
-            if !room.grow_to(len as u64) {
-                self.metrics.requests.shed.increment(1);
-                return Err(Refusal::NoRoom);
-            }
+            self.make_room(&mut room, len, bytes_max)?;
             // A frame of a few bytes would cost many times its length.
             if data.len() < COPIED {
                 small.extend_from_slice(&data);
@@ -89,6 +86,23 @@ impl Intake {
         }
         frames.extend((!small.is_empty()).then(|| small.freeze()));
         Ok(Received { frames, _room: room })
+    }
+
+    /// The room of a body that has no bytes yet.
+    pub fn no_room_yet(&self) -> Held {
+        self.room.hold_nothing()
+    }
+
+    /// Lets `room` hold a body that has grown to `len` bytes.
+    pub fn make_room(&self, room: &mut Held, len: usize, bytes_max: usize) -> Result<(), Refusal> {
+        if len > bytes_max {
+            return Err(Refusal::TooLong(bytes_max));
+        }
+        if !room.grow_to(len as u64) {
+            self.metrics.requests.shed.increment(1);
+            return Err(Refusal::NoRoom);
+        }
+        Ok(())
     }
 
     #[cfg(test)]
@@ -107,6 +121,11 @@ impl Intake {
 }
 
 impl Received {
+    /// A body that `room` holds.
+    pub fn whole(bytes: Bytes, room: Held) -> Received {
+        Received { frames: vec![bytes], _room: room }
+    }
+
     /// All bytes in one piece.
     pub fn bytes(&self) -> Bytes {
         match &self.frames[..] {

@@ -460,7 +460,7 @@ async fn serve_metrics(
 
 fn open_kinesis(config: &NodeConfig, service: &Service, intake: Intake, secrets: Secrets) -> AwsApi {
     let (home, Secrets { keys, provider, .. }) = (Home::of(config), secrets);
-    let sts = provider.zip(keys.clone()).map(|(provider, keys)| Sts { provider, keys });
+    let sts = keys.clone().map(|keys| Sts { provider, keys });
     let identity = match keys {
         None => Identity::development(home),
         Some(keys) => Identity::verified(home, keys, Duration::from_secs(config.kinesis_clock_skew_s)),

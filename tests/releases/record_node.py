@@ -36,6 +36,9 @@ stream delete deleted
 6 access user set ann --allow kinesis:Get* --stream clicks
 6 access key create ann
 6 access quota 111122223333 --streams 10 --shards 40
+18 access quota 111122223333 --stored 500GiB
+18 access role set guests --allow kinesis:PutRecord --stream clicks --partition-key '${braid:Subject}' \
+    --records-per-second 5
 7 stream update ledger --write-records 2000
 7 access user set carl --policy own-streams.json
 7 stream create events --shards 1 --retention 8760h
@@ -130,6 +133,7 @@ get clicks
 6 get ledger
 6 group describe ledger readers
 6 access user list
+18 access role list
 6 access quota 111122223333
 6 backup verify backup
 7 put events --file lines --producer nightly --input-number 20260131
@@ -185,6 +189,8 @@ stream list
 6 access key create bob
 6 access key limit --allow kinesis:Get*
 6 access user delete bob
+18 access role set passing --allow kinesis:PutRecord
+18 access role delete passing
 6 audit verify
 stream delete other
 stream describe missing

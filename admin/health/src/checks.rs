@@ -63,7 +63,7 @@ pub fn affected_streams(facts: &Facts, check: HealthCheck) -> String {
 }
 
 fn is_about_usage(check: HealthCheck) -> bool {
-    matches!(check, HealthCheck::Load | HealthCheck::Limits)
+    matches!(check, HealthCheck::Load | HealthCheck::Limits | HealthCheck::Consumers)
 }
 
 fn findings(facts: &Facts, is_wanted: fn(HealthCheck) -> bool) -> Vec<Finding> {
@@ -81,7 +81,9 @@ fn findings(facts: &Facts, is_wanted: fn(HealthCheck) -> bool) -> Vec<Finding> {
 fn subject(failed: &FailedCheck) -> &str {
     match failed.check {
         HealthCheck::LostRecords => failed.streams.first().map_or("", String::as_str),
-        HealthCheck::Progress | HealthCheck::Limits | HealthCheck::Unspecified => &failed.cause,
+        HealthCheck::Progress | HealthCheck::Limits | HealthCheck::Consumers | HealthCheck::Unspecified => {
+            &failed.cause
+        }
         _ => "",
     }
 }
@@ -157,6 +159,8 @@ fn summary(check: HealthCheck, failure: &Failure<'_>) -> String {
         HealthCheck::Calls => format!("Clients of {nodes} have failed for {lasted}: {cause}"),
         HealthCheck::Load => format!("Clients have overloaded {nodes} for {lasted}: {cause}"),
         HealthCheck::Progress => format!("{} has not advanced for {lasted}", capital(&cause)),
+        HealthCheck::Limits if groups.is_empty() => format!("A limit of {nodes} is nearly used up: it has {cause}"),
+        HealthCheck::Consumers => format!("A consumer is stuck: {cause}"),
         HealthCheck::Limits => format!("A limit of {groups} is nearly used up: it has {cause}"),
         HealthCheck::Settings => format!("The settings of {nodes} don't fit the cluster: {cause}"),
         _ => format!("A check that this program does not know fails on {nodes}: {cause}"),
@@ -187,7 +191,8 @@ fn meaning(facts: &Facts, check: HealthCheck, failure: &Failure<'_>) -> (Urgency
         HealthCheck::Progress => {
             (Urgency::Soon, "Other changes wait for it. A sealed shard takes no writes until it has moved.")
         }
-        HealthCheck::Limits => (Urgency::Soon, "When it is used up, new ones are refused, for all accounts."),
+        HealthCheck::Limits => (Urgency::Soon, "When it is used up, new ones are refused."),
+        HealthCheck::Consumers => (Urgency::Soon, "Nobody processes these shards, and no other member gets them."),
         HealthCheck::Settings => (Urgency::Soon, "If it starts with an empty disk, it founds a second cluster."),
         _ => (Urgency::Soon, "Reads or writes may fail there."),
     };
@@ -219,6 +224,12 @@ fn steps(check: HealthCheck, failure: &Failure<'_>) -> Vec<Step> {
         }
         HealthCheck::Load => {
             vec![Step::run("Write less, or add nodes and give them a share:", "braid cluster rebalance")]
+        }
+        HealthCheck::Consumers => vec![Step::manual(
+            "Restart that member's program. With the option max_poll_interval, it gives its shards away by itself.",
+        )],
+        HealthCheck::Limits if failure.groups.is_empty() => {
+            vec![Step::manual("Raise max_subscriptions on this node, or stop the readers that nobody needs.")]
         }
         HealthCheck::Limits => vec![Step::manual(
             "Reuse the names of producers, and delete what nobody needs. Deleting a stream deletes its records.",

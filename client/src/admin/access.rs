@@ -6,10 +6,12 @@ use std::time::{Duration, SystemTime};
 use braid_proto::v1;
 use braid_proto::v1::change_access_request::{Change, CreateKey, DeleteKey, DeleteUser, PutUser};
 
+use super::all_pages;
 use crate::access_key::AccessKey;
-use crate::caller::Repeat;
+use crate::caller::{Reason, Repeat};
 use crate::client::Client;
 use crate::error::Error;
+use crate::options::within;
 use crate::wire;
 
 /// A user of the cluster.
@@ -60,6 +62,8 @@ pub struct Quota {
     pub streams: Option<u32>,
     /// Open shards of all its streams together.
     pub shards: Option<u32>,
+    /// Bytes of records in all its streams. Beyond them, its writes are refused.
+    pub stored_bytes: Option<u64>,
 }
 
 /// What an account uses.
@@ -72,6 +76,31 @@ pub struct AccountUsage {
     pub streams: u32,
     /// Number of open shards in all its streams. Under a quota, a shard with raised limits counts as several.
     pub open_shards: u32,
+    /// About how many bytes its streams hold. `None` after a change, if a shard's leader has not responded, or if the node has an
+    /// older version.
+    pub stored_bytes: Option<u64>,
+}
+
+/// An account's parts of the catalog's limits, which all accounts share.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct AccountShares {
+    /// The account, twelve digits. Empty if the node has an older version.
+    pub account: String,
+    /// One for each limit.
+    pub shares: Vec<AccountShare>,
+}
+
+/// An account's part of one limit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct AccountShare {
+    /// The limit, such as `users`.
+    pub limit: String,
+    /// What the account holds.
+    pub used: u64,
+    /// What it can hold, as long as the other accounts hold what they do now.
+    pub most: u64,
 }
 
 /// Whether a user may do something.
@@ -85,14 +114,29 @@ pub struct AccessExplained {
 }
 
 impl Client {
-    /// Returns what an account (twelve digits) uses: in all regions if it has a quota, else in the cluster's.
+    /// Returns what an account (twelve digits, or empty for the caller's) uses: in all regions if it has a quota, else in the
+    /// cluster's.
     ///
     /// Cancel-safe.
     ///
     /// # Errors
     /// `InvalidArgument`: this is no account.
     pub async fn account_usage(&self, account: &str) -> Result<AccountUsage, Error> {
-        self.update_account(Repeat::Read, account, None).await
+        let request = v1::UpdateAccountRequest { account: account.into(), measure_storage: true, ..Default::default() };
+        self.update_account(Repeat::Read, request).await.map(to_usage)
+    }
+
+    /// Returns an account's shares; for an empty one, the caller's.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// `InvalidArgument`: this is no account.
+    pub async fn account_shares(&self, account: &str) -> Result<AccountShares, Error> {
+        let request = v1::UpdateAccountRequest { account: account.into(), ..Default::default() };
+        let v1::UpdateAccountResponse { account, shares, .. } = self.update_account(Repeat::Read, request).await?;
+        let share = |v1::AccountShare { limit, used, most }| AccountShare { limit, used, most };
+        Ok(AccountShares { account, shares: shares.into_iter().map(share).collect() })
     }
 
     /// Sets what an account may use at most. What it has already, it keeps.
@@ -100,40 +144,44 @@ impl Client {
     /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
-    /// `InvalidArgument`: this is no account. Refused: an upgrade of the cluster is not finalized.
+    /// `InvalidArgument`: this is no account, or `stored_bytes` is 0. Refused: an upgrade of the cluster is not finalized.
     pub async fn set_quota(&self, account: &str, quota: Quota) -> Result<AccountUsage, Error> {
-        let quota = v1::Quota { streams: quota.streams, shards: quota.shards };
-        self.update_account(Repeat::Idempotent, account, Some(quota)).await
+        if let Some(bytes) = quota.stored_bytes {
+            within("stored_bytes", bytes, 1..=u64::MAX)?;
+            // An older node would ignore the field, and set the other two.
+            if self.account_shares(account).await?.account.is_empty() {
+                let why = "a quota on stored bytes needs feature level 18: upgrade all nodes first";
+                return Err(Error::refused(Reason::Unsupported, why.to_owned()));
+            }
+        }
+        let request = v1::UpdateAccountRequest {
+            account: account.into(),
+            quota: Some(v1::Quota { streams: quota.streams, shards: quota.shards }),
+            stored_bytes_max: Some(quota.stored_bytes.unwrap_or(0)),
+            ..Default::default()
+        };
+        self.update_account(Repeat::Idempotent, request).await.map(to_usage)
     }
 
     async fn update_account(
         &self,
         repeat: Repeat,
-        account: &str,
-        quota: Option<v1::Quota>,
-    ) -> Result<AccountUsage, Error> {
-        let request = v1::UpdateAccountRequest { account: account.into(), quota, ..Default::default() };
-        let call =
-            self.caller.call(repeat, request, |mut node, request| async move { node.update_account(request).await });
-        let answer = call.await?;
-        let quota = answer.quota.unwrap_or_default();
-        Ok(AccountUsage {
-            quota: Quota { streams: quota.streams, shards: quota.shards },
-            streams: answer.streams,
-            open_shards: answer.open_shards,
-        })
+        request: v1::UpdateAccountRequest,
+    ) -> Result<v1::UpdateAccountResponse, Error> {
+        self.caller.call(repeat, request, |mut node, request| async move { node.update_account(request).await }).await
     }
 
     /// Creates a user, or replaces the user's policy. Without a policy, the user may do everything in the account.
     ///
-    /// Users belong to the account to which the cluster belongs.
+    /// Here and below, a name is about the caller's account. Operators name a user of another one as `ACCOUNT/NAME`.
     ///
     /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
     /// `InvalidArgument`: the name or the policy is malformed. Refused: the nodes ask nobody for an access key.
     pub async fn put_user(&self, name: &str, policy: Option<&str>) -> Result<(), Error> {
-        let user = PutUser { account: String::new(), name: name.into(), policy: policy.map(str::to_owned) };
+        let (account, name) = account_and_name(name);
+        let user = PutUser { account, name, policy: policy.map(str::to_owned) };
         self.change_access(Repeat::Idempotent, Change::PutUser(user)).await.map(drop)
     }
 
@@ -144,7 +192,8 @@ impl Client {
     /// # Errors
     /// `NotFound`: there is no such user.
     pub async fn delete_user(&self, name: &str) -> Result<(), Error> {
-        let user = DeleteUser { account: String::new(), name: name.into() };
+        let (account, name) = account_and_name(name);
+        let user = DeleteUser { account, name };
         self.change_access(Repeat::Idempotent, Change::DeleteUser(user)).await.map(drop)
     }
 
@@ -158,7 +207,8 @@ impl Client {
     pub async fn create_key(&self, user: &str, valid: Option<Duration>) -> Result<AccessKey, Error> {
         // Less than a millisecond would mean "for ever".
         let valid_ms = valid.map_or(0, |valid| wire::ms(valid).max(1));
-        let key = CreateKey { account: String::new(), user: user.into(), valid_ms };
+        let (account, user) = account_and_name(user);
+        let key = CreateKey { account, user, valid_ms };
         let made = self.change_access(Repeat::Harmful, Change::CreateKey(key)).await?;
         AccessKey::new(made.key_id, made.secret)
     }
@@ -174,12 +224,16 @@ impl Client {
         self.change_access(Repeat::Idempotent, Change::DeleteKey(DeleteKey { id: id.into() })).await.map(drop)
     }
 
-    async fn change_access(&self, repeat: Repeat, change: Change) -> Result<v1::ChangeAccessResponse, Error> {
+    pub(super) async fn change_access(
+        &self,
+        repeat: Repeat,
+        change: Change,
+    ) -> Result<v1::ChangeAccessResponse, Error> {
         let request = v1::ChangeAccessRequest { change: Some(change) };
         self.caller.call(repeat, request, |mut node, request| async move { node.change_access(request).await }).await
     }
 
-    /// Returns all users, in order of account and name. Those of the nodes' credentials files are not among them.
+    /// Returns the users that the caller may see, in order of account and name. Those of the nodes' credentials files are not among them.
     ///
     /// Cancel-safe.
     ///
@@ -197,8 +251,9 @@ impl Client {
     /// Unavailable.
     pub async fn user(&self, name: &str) -> Result<Option<User>, Error> {
         let v1::DescribeAccessResponse { users, home_account, .. } = self.describe_access().await?;
-        let is_wanted =
-            |user: &v1::User| user.name == name && (home_account.is_empty() || user.account == home_account);
+        let (account, name) = account_and_name(name);
+        let account = if account.is_empty() { home_account } else { account };
+        let is_wanted = |user: &v1::User| user.name == name && (account.is_empty() || user.account == account);
         Ok(users.into_iter().find(is_wanted).map(wire::user))
     }
 
@@ -212,12 +267,23 @@ impl Client {
         Ok(self.describe_access().await?.unscoped_users.into_iter().map(wire::unscoped_user).collect())
     }
 
-    async fn describe_access(&self) -> Result<v1::DescribeAccessResponse, Error> {
-        let request = v1::DescribeAccessRequest {};
-        let call = self
-            .caller
-            .call(Repeat::Read, request, |mut node, request| async move { node.describe_access(request).await });
-        call.await
+    pub(super) async fn describe_access(&self) -> Result<v1::DescribeAccessResponse, Error> {
+        let page =
+            |page| {
+                let request = v1::DescribeAccessRequest { page: Some(page) };
+                self.caller
+                    .call(Repeat::Read, request, |mut node, request| async move { node.describe_access(request).await })
+            };
+        let mut first = page(String::new()).await?;
+        if !first.next_page.is_empty() {
+            let second = first.next_page.clone();
+            let rest = all_pages("DescribeAccess", |token| {
+                let next = page(if token.is_empty() { second.clone() } else { token });
+                async move { next.await.map(|response| (response.users, response.next_page)) }
+            });
+            first.users.extend(rest.await?);
+        }
+        Ok(first)
     }
 
     /// Says whether a user may perform `action`, such as `kinesis:PutRecord` or `braid:DrainNode`, on a stream or on the
@@ -234,9 +300,10 @@ impl Client {
         stream: Option<&str>,
         from: Option<IpAddr>,
     ) -> Result<AccessExplained, Error> {
+        let (account, user) = account_and_name(user);
         let request = v1::ExplainAccessRequest {
-            account: String::new(),
-            user: user.into(),
+            account,
+            user,
             action: action.into(),
             stream_name: stream.unwrap_or_default().into(),
             source_address: from.map_or(String::new(), |it| it.to_string()),
@@ -246,4 +313,20 @@ impl Client {
             .call(Repeat::Read, request, |mut node, request| async move { node.explain_access(request).await });
         call.await.map(|answer| AccessExplained { allowed: answer.allowed, reason: answer.reason })
     }
+}
+
+fn to_usage(response: v1::UpdateAccountResponse) -> AccountUsage {
+    let v1::Quota { streams, shards } = response.quota.unwrap_or_default();
+    AccountUsage {
+        quota: Quota { streams, shards, stored_bytes: response.stored_bytes_max },
+        streams: response.streams,
+        open_shards: response.open_shards,
+        stored_bytes: response.stored_bytes,
+    }
+}
+
+/// Splits `ACCOUNT/NAME`. A plain name has an empty account.
+pub(super) fn account_and_name(name: &str) -> (String, String) {
+    let (account, name) = name.split_once('/').unwrap_or(("", name));
+    (account.into(), name.into())
 }

@@ -53,4 +53,6 @@ pub enum HealthCheck {
     Limits,
     /// Its settings fit the cluster as it is now.
     Settings,
+    /// No member of a consumer group that calls it holds shards without asking for records.
+    Consumers,
 }

@@ -14,6 +14,7 @@ pub(crate) mod health;
 pub(crate) mod keyed;
 pub(crate) mod procedures;
 pub(crate) mod resources;
+pub(crate) mod roles;
 pub(crate) mod shards;
 pub(crate) mod storage;
 pub(crate) mod streams;

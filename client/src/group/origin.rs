@@ -21,11 +21,13 @@ pub(super) struct LeaseOrigin {
 }
 
 impl LeaseOrigin {
-    pub fn new(lease: &Lease) -> LeaseOrigin {
+    /// `start`: where this member would begin a new group.
+    pub fn new(lease: &Lease, start: Position) -> LeaseOrigin {
+        let skew = if start == Position::Latest { CLOCK_SKEW_MAX } else { Duration::ZERO };
         let has_origin = match lease.position {
             Position::AtSequence(_) | Position::AfterSequence(_) => false,
             // A later holder rightly skips the records that arrive before a time in the future.
-            Position::AtTimestamp(time) => unix_ms(time - CLOCK_SKEW_MAX) <= wall_ms(),
+            Position::AtTimestamp(time) => unix_ms(time - skew) <= wall_ms(),
             Position::TrimHorizon | Position::Latest => true,
         };
         let origin = match lease.next_offset {

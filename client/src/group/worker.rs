@@ -210,7 +210,7 @@ impl Worker {
             _ => lease.position,
         };
         debug!(group = self.member.group, shard = %lease.shard, "holds the shard from {position:?}");
-        let origin = LeaseOrigin::new(lease);
+        let origin = LeaseOrigin::new(lease, self.member.options.start);
         let cursor = Cursor::with_origin(position, origin.share());
         let (client, stream, out) =
             (self.member.client.clone(), self.member.stream.clone(), self.out.of_reading(reading));

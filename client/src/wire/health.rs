@@ -26,6 +26,7 @@ fn failed_check(wire: v1::FailedCheck) -> FailedCheck {
         v1::HealthCheck::Progress => HealthCheck::Progress,
         v1::HealthCheck::Limits => HealthCheck::Limits,
         v1::HealthCheck::Settings => HealthCheck::Settings,
+        v1::HealthCheck::Consumers => HealthCheck::Consumers,
     };
     FailedCheck {
         check,

@@ -33,11 +33,13 @@ mod replicas;
 mod replicating;
 mod resources;
 mod restoring;
+mod roles;
 mod rollover;
 mod safeguards;
 mod scaling;
 mod shard_moves;
 mod storage;
+mod storage_quotas;
 mod stream;
 mod stream_keys;
 mod streams;
@@ -81,6 +83,7 @@ pub use resources::{
     ResourceError, ResourceKey, ResourceUid, UpdateResource, UsedStream,
 };
 pub use restoring::{NewCluster, longer_ms};
+pub use roles::{Role, RoleDefinition, Trust};
 pub use rollover::RolloverError;
 use safeguards::Safeguards;
 pub use safeguards::{LastBackup, SafeguardChange};
@@ -88,6 +91,8 @@ pub use scaling::{Progress, Scaling};
 pub use shard_moves::{Hop, HopOrders, Hops, PendingMoves, ShardMoves};
 use storage::Storage;
 pub use storage::{Claim, StorageChange};
+use storage_quotas::StorageQuotas;
+pub use storage_quotas::{StorageQuota, StorageQuotaChange};
 pub use stream::{Stream, StreamMode, StreamShard, StreamStatus};
 pub use stream_keys::StreamKey;
 use stream_keys::StreamKeys;
@@ -112,6 +117,7 @@ pub struct Catalog {
     access: AccessTable,
     stream_keys: StreamKeys,
     quotas: Quotas,
+    storage_quotas: StorageQuotas,
     only_producers: OnlyProducers,
     safeguards: Safeguards,
     resources: Resources,
@@ -272,6 +278,7 @@ impl Catalog {
             CatalogCommand::ChangeAccess(it) => self.change_access(it)?,
             CatalogCommand::SealStream(it) => self.seal_stream(it)?,
             CatalogCommand::SetQuota(it) => self.set_quota(it)?,
+            CatalogCommand::ChangeStorageQuota(change) => self.change_storage_quota(change)?,
             CatalogCommand::ChangeResource(change) => self.change_resource(change)?,
             CatalogCommand::SetPacking(packing) => self.set_packing(packing),
             CatalogCommand::ChangeTopology(change) => self.change_topology(change)?,

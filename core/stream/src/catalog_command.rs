@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::autoscale::Bounds;
 use crate::catalog::{
     Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, ProcedureStep, Quota, ResourceChange,
-    SafeguardChange, Settings, ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
+    RoleDefinition, SafeguardChange, Settings, ShardMetric, Standing, StorageChange, StorageQuotaChange, StreamMode,
+    TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -65,6 +66,7 @@ const TAG_CHANGE_STORAGE: u8 = 53;
 const TAG_CHANGE_DOCUMENT: u8 = 54;
 const TAG_CHANGE_SAFEGUARDS: u8 = 55;
 const TAG_ADVANCE_PROCEDURE: u8 = 56;
+const TAG_CHANGE_STORAGE_QUOTA: u8 = 57;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -101,6 +103,7 @@ pub enum CatalogCommand {
     ChangeAccess(ChangeAccess),
     SealStream(SealStream),
     SetQuota(SetQuota),
+    ChangeStorageQuota(StorageQuotaChange),
     PatchStream(PatchStream),
     ChangeResource(ChangeResource),
     SetPacking(SetPacking),
@@ -383,7 +386,7 @@ pub struct PatchStream {
     pub autoscale: Option<SetAutoscale>,
 }
 
-/// Changes a user or an access key.
+/// Changes a user, an access key or a role.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeAccess {
     pub at_ms: u64,
@@ -432,6 +435,27 @@ pub enum AccessChange {
     DeleteKey {
         id: String,
     },
+    /// Creates a role, or replaces its definition.
+    PutRole {
+        role: UserId,
+        definition: RoleDefinition,
+    },
+    DeleteRole {
+        role: UserId,
+    },
+}
+
+impl AccessChange {
+    /// The lowest feature level whose nodes know it.
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            AccessChange::PutUser { .. }
+            | AccessChange::DeleteUser { .. }
+            | AccessChange::CreateKey { .. }
+            | AccessChange::DeleteKey { .. } => Level::KEYS,
+            AccessChange::PutRole { .. } | AccessChange::DeleteRole { .. } => Level::TENANTS,
+        }
+    }
 }
 
 impl CatalogCommand {
@@ -442,12 +466,10 @@ impl CatalogCommand {
         match self {
             CatalogCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
             CatalogCommand::CreateTaggedStream(_) | CatalogCommand::UpdateStream(_) => Level::SECTIONS,
-            CatalogCommand::ChangeAccess(access) => match access.change {
-                AccessChange::PutUser { .. }
-                | AccessChange::DeleteUser { .. }
-                | AccessChange::CreateKey { .. }
-                | AccessChange::DeleteKey { .. } => Level::KEYS,
-            },
+            CatalogCommand::ChangeAccess(access) => access.change.level(),
+            CatalogCommand::ChangeStorageQuota(
+                StorageQuotaChange::Set { .. } | StorageQuotaChange::Measured { .. },
+            ) => Level::TENANTS,
             CatalogCommand::SealStream(_) => Level::KEYS,
             CatalogCommand::SetQuota(_) => Level::TABLES,
             CatalogCommand::ChangeSafeguards(
@@ -543,8 +565,10 @@ impl CatalogCommand {
                 | TopologyChange::SetSpreading { .. }
                 | TopologyChange::SetMaintenance { .. },
             )
+            | CatalogCommand::ChangeStorageQuota(StorageQuotaChange::Set { .. })
             | CatalogCommand::SetQuota(_) => {}
             CatalogCommand::Init(_)
+            | CatalogCommand::ChangeStorageQuota(StorageQuotaChange::Measured { .. })
             | CatalogCommand::SetPacking(_)
             | CatalogCommand::ChangeStorage(
                 StorageChange::EnableTiering | StorageChange::Claim(_) | StorageChange::EndTiering { .. },
@@ -601,6 +625,9 @@ impl CatalogCommand {
             CatalogCommand::ChangeAccess(it) => versioned::encode(&[VERSION, TAG_CHANGE_ACCESS], it),
             CatalogCommand::SealStream(it) => versioned::encode(&[VERSION, TAG_SEAL_STREAM], it),
             CatalogCommand::SetQuota(it) => versioned::encode(&[VERSION, TAG_SET_QUOTA], it),
+            CatalogCommand::ChangeStorageQuota(change) => {
+                versioned::encode(&[VERSION, TAG_CHANGE_STORAGE_QUOTA], change)
+            }
             CatalogCommand::PatchStream(it) => versioned::encode(&[VERSION, TAG_PATCH_STREAM], it),
             CatalogCommand::ChangeResource(it) => versioned::encode(&[VERSION, TAG_CHANGE_RESOURCE], it),
             CatalogCommand::SetPacking(it) => versioned::encode(&[VERSION, TAG_SET_PACKING], it),
@@ -650,6 +677,7 @@ impl CatalogCommand {
             TAG_CHANGE_ACCESS => CatalogCommand::ChangeAccess(versioned::decode_body(body)?),
             TAG_SEAL_STREAM => CatalogCommand::SealStream(versioned::decode_body(body)?),
             TAG_SET_QUOTA => CatalogCommand::SetQuota(versioned::decode_body(body)?),
+            TAG_CHANGE_STORAGE_QUOTA => CatalogCommand::ChangeStorageQuota(versioned::decode_body(body)?),
             TAG_PATCH_STREAM => CatalogCommand::PatchStream(versioned::decode_body(body)?),
             TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
             TAG_SET_PACKING => CatalogCommand::SetPacking(versioned::decode_body(body)?),

@@ -23,7 +23,8 @@ use std::ops::Deref;
 use braid_probe::{Bug, Limit, Mark, limit, planted, reachable};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::ids::StreamId;
+use crate::ids::{Offset, StreamId};
+use crate::iterator::IteratorKind;
 use crate::level::Level;
 use crate::limits::{CONSUMER_GROUPS_MAX, GROUP_LEASES_MAX};
 use crate::name::{ConsumerName, MemberName};
@@ -33,7 +34,7 @@ pub use incarnations::{Incarnations, Join};
 pub use refused::ConsumerGroupRefused;
 
 /// The consumer groups that one data group holds.
-pub(crate) fn groups_max() -> usize {
+pub fn groups_max() -> usize {
     limit(Limit::ConsumerGroups, CONSUMER_GROUPS_MAX)
 }
 
@@ -46,8 +47,8 @@ pub enum Start {
     At(u64),
 }
 
-/// How far a consumer group is in a shard.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+/// How far a consumer group is in a shard. The order of the variants is the format: append new ones at the end.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Place {
     /// Nothing is processed: the group begins where its [`Start`] says.
     Start,
@@ -55,6 +56,35 @@ pub enum Place {
     After(SequenceNumber),
     /// The shard is closed, and processed to its end.
     End,
+    /// Like `Start`, but a member has seen that the group's records begin at this offset. So a later holder can count those
+    /// that retention has removed.
+    From(Offset),
+}
+
+impl Place {
+    /// The offset of the first record that is not processed, if that is known.
+    pub fn next_offset(self) -> Option<Offset> {
+        match self {
+            Place::From(offset) => Some(offset),
+            Place::After(number) => IteratorKind::AfterSequence(number).offset(),
+            Place::Start | Place::End => None,
+        }
+    }
+
+    /// Sorts places by progress. The first `From` is final: a later one would hide the records that were missed.
+    fn rank(self) -> (u8, Option<SequenceNumber>) {
+        match self {
+            Place::Start => (0, None),
+            Place::From(_) => (1, None),
+            Place::After(number) => (2, Some(number)),
+            Place::End => (3, None),
+        }
+    }
+
+    /// Whether a group that is here has got further than one at `other`.
+    pub fn is_beyond(self, other: Place) -> bool {
+        self.rank() > other.rank()
+    }
 }
 
 /// A shard's lease and place.
@@ -141,8 +171,10 @@ pub enum Change {
 impl Change {
     /// The lowest feature level whose nodes know it.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    pub(crate) fn level(&self) -> Level {
+    pub fn level(&self) -> Level {
+        let is_start_offset = |progress: &Progress| matches!(progress.place, Place::From(_));
         match self {
+            Change::Report { progress, .. } if progress.iter().any(is_start_offset) => Level::TENANTS,
             Change::IssueIncarnation { .. } | Change::Join(_) | Change::Commit(_) => Level::FENCING,
             Change::Idle { .. } | Change::Expire { .. } | Change::GoOn { .. } => Level::ONLY_PRODUCERS,
             Change::Delete
@@ -330,7 +362,7 @@ impl ConsumerGroup {
             return;
         };
         let is_mine = !matches!(it.place, Place::After(number) if number.shard_index != it.shard);
-        if is_mine && it.place > lease.place {
+        if is_mine && it.place.is_beyond(lease.place) {
             lease.place = it.place;
         }
         if lease.place == Place::End {

@@ -43,6 +43,8 @@
 //! | 17 | streams that are protected from deletion; the time of the last backup |
 //! | 17 | a cluster with one copy is replicated; the catalog names the active cluster key, and streams' keys move to it |
 //! | 17 | a cluster claims its objects, and can leave its object store; readers skip the objects whose loss is accepted |
+//! | 18 | roles; policies that test subjects and partition keys; quotas on stored bytes |
+//! | 18 | a consumer group keeps where it began in a shard until its first commit there |
 
 use std::fmt;
 
@@ -89,8 +91,10 @@ impl Level {
     pub const MANIFESTS: Level = Level(16);
     /// See the table above.
     pub const OPERATIONS: Level = Level(17);
+    /// See the table above.
+    pub const TENANTS: Level = Level(18);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::OPERATIONS;
+    pub const NEWEST: Level = Level::TENANTS;
 }
 
 impl Default for Level {

@@ -102,6 +102,17 @@ pub const USER_NAME_CHARS_MAX: usize = 256;
 /// IAM's numbers for users and a managed policy.
 pub const USERS_MAX: usize = 5_000;
 pub const USER_POLICY_BYTES_MAX: usize = 6_144;
+/// Roles are in every node's memory, and one response lists them with their policies and their issuers' keys.
+pub const ROLES_MAX: usize = 500;
+/// An issuer's public keys, without their certificates: about twenty RSA keys.
+pub const ISSUER_KEYS_BYTES_MAX: usize = 8 << 10;
+/// A role's issuer, and its audience.
+pub const ISSUER_BYTES_MAX: usize = 512;
+/// A subject, as in OpenID Connect.
+pub const SUBJECT_BYTES_MAX: usize = 255;
+/// What each subject of a role may write, unless the role says otherwise: a tenth of a shard.
+pub const SUBJECT_RECORDS_PER_S: u64 = 100;
+pub const SUBJECT_BYTES_PER_S: u64 = 100 * KIB;
 /// Access keys of one user. Two are enough to replace a key; a user may also have several programs.
 pub const ACCESS_KEYS_MAX: usize = 10;
 /// Length of an access key's id, as in IAM.

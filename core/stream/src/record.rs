@@ -20,6 +20,9 @@ pub struct Record {
     pub data: Bytes,
 }
 
+/// The first bytes of a record in which the Kinesis Producer Library has packed several, each with its own partition key.
+pub const AGGREGATE_MAGIC: [u8; 4] = [0xf3, 0x89, 0x9a, 0xc2];
+
 impl Record {
     /// The hash key that chooses the record's shard.
     pub fn hash_key(&self) -> HashKey {

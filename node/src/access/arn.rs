@@ -35,6 +35,12 @@ impl Home {
         namespace.split_once('.').filter(|(account, region)| is_account(account) && is_region(region))
     }
 
+    /// The account whose quota and shares a namespace uses. A namespace that is no account's counts as its own.
+    pub fn account_of<'a>(&'a self, namespace: Option<&'a str>) -> &'a str {
+        let namespace = namespace.unwrap_or_default();
+        self.namespace_owner(namespace).map_or(namespace, |(account, _)| account)
+    }
+
     /// The namespace of an account in a region; `None` for the default namespace.
     pub fn namespace(&self, account: &str, region: &str) -> Option<String> {
         let at_home = account == self.account && region == self.region;
@@ -72,7 +78,12 @@ pub fn arn(service: &str, account: &str, region: &str, path: &str) -> String {
 
 /// `arn:aws:iam::ACCOUNT:user/NAME`
 pub fn user_arn(account: &str, name: &str) -> String {
-    format!("arn:aws:iam::{account}:user/{name}")
+    iam_arn(account, &format!("user/{name}"))
+}
+
+/// `arn:aws:iam::ACCOUNT:PATH`
+pub fn iam_arn(account: &str, path: &str) -> String {
+    format!("arn:aws:iam::{account}:{path}")
 }
 
 /// The partition in an ARN, by the region's prefix; `aws` for any other region. As in botocore's `endpoints.json` and

@@ -46,6 +46,8 @@ enum Key {
     PrincipalArn,
     PrincipalAccount,
     Username,
+    Subject,
+    Partition,
     /// The tag of this name. Case does not matter.
     ResourceTag(String),
 }
@@ -88,6 +90,8 @@ const KEYS: &[(&str, Key)] = &[
     ("aws:PrincipalArn", Key::PrincipalArn),
     ("aws:PrincipalAccount", Key::PrincipalAccount),
     ("aws:username", Key::Username),
+    ("braid:Subject", Key::Subject),
+    ("braid:PartitionKey", Key::Partition),
 ];
 
 /// Before the name of a tag of the resource.
@@ -139,7 +143,15 @@ impl Condition {
 
     /// The lowest feature level whose nodes can parse it.
     pub fn level(&self) -> Level {
-        self.level
+        match self.test {
+            Test::Text { key: Key::Subject | Key::Partition, .. } => Level::TENANTS,
+            _ => self.level,
+        }
+    }
+
+    /// Whether it is about the partition keys of a put.
+    pub fn tests_partition_keys(&self) -> bool {
+        matches!(self.test, Test::Text { key: Key::Partition, .. })
     }
 
     /// Whether it is about the resource's tags.
@@ -175,6 +187,8 @@ impl Condition {
                     Key::PrincipalArn => Some(asking.identities().any(|arn| fits(&arn))),
                     Key::PrincipalAccount => Some(fits(asking.account)),
                     Key::Username => Some(fits(asking.user)),
+                    Key::Subject => Some(fits(asking.subject())),
+                    Key::Partition => asking.context.partition_key.map(fits),
                     Key::ResourceTag(name) => {
                         let named = asking.tags.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
                         named.map(|(_, value)| fits(value)).max()

@@ -87,7 +87,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, FileKey>, String> {
         let statement = |it: Written| Statement::of_user(&it.effect, it.action, it.resource)?.called_from(&it.from);
         let statements = policy.map(|all| all.into_iter().map(statement).collect::<Result<_, _>>()).transpose();
         let policy = statements.map_err(|why| format!("key {id:?}: {why}"))?.map(|all| Arc::new(Policy::of(all)));
-        let user = Arc::new(User { account, name, policy, key: id.clone(), limits: Vec::new() });
+        let user = Arc::new(User { account, name, policy, key: id.clone(), limits: Vec::new(), session: None });
         if keys.insert(id.clone(), FileKey { secret, user }).is_some() {
             return Err(format!("key {id:?} stands twice"));
         }

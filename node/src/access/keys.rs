@@ -16,7 +16,7 @@ use std::time::Duration;
 use braid_env::random;
 use braid_env::time::Instant;
 use braid_stream::access_key::{KeyId, KeyLimits, SEPARATOR};
-use braid_stream::catalog::{AccessKey, AccessTable, ClusterKeyName, Owner, UserId};
+use braid_stream::catalog::{self, AccessKey, AccessTable, ClusterKeyName, Owner, UserId};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::Deserialize;
 use sha2::Sha256;
@@ -24,8 +24,8 @@ use sha2::Sha256;
 use super::file::{self, CredentialsError, FileKey};
 use super::follow::follow;
 use super::guesses::Guesses;
-use super::temporary::Temporary;
-use super::{ClusterKeys, Operation, Policy, Principal, User, Who};
+use super::temporary::{Assumed, Temporary};
+use super::{ClusterKeys, Operation, Policy, Principal, Role, User, Who};
 use crate::clock::NodeClock;
 
 /// How often the catalog's leader is asked whether this node knows all changes.
@@ -48,14 +48,17 @@ struct Shared {
     clock: NodeClock,
 }
 
-/// The catalog's users and keys.
+/// The catalog's users, keys and roles.
 #[derive(Default)]
 struct CatalogKeys {
     /// The revision of their last change.
     revision: u64,
     users: BTreeMap<UserId, Arc<User>>,
+    /// What they were made from.
+    stored_users: BTreeMap<UserId, catalog::User>,
     /// Each with its user.
     keys: BTreeMap<String, (AccessKey, Arc<User>)>,
+    roles: BTreeMap<UserId, Arc<Role>>,
     /// At this time, the catalog had no newer ones.
     confirmed: Option<Instant>,
 }
@@ -69,7 +72,7 @@ pub struct Key {
     pub user: Arc<User>,
 }
 
-/// A key for somebody whom an OpenID provider has identified.
+/// A key that STS has issued.
 pub struct TemporaryKey {
     /// Whose it is, with this key.
     pub user: Arc<User>,
@@ -192,28 +195,78 @@ impl Keys {
         valid: Duration,
         active: Option<ClusterKeyName>,
     ) -> Result<TemporaryKey, KeyRefused> {
-        let cluster_keys = self.0.cluster_keys.as_ref().ok_or(KeyRefused::Unknown)?;
-        let known = self.certain_user(user)?;
+        self.issue(user, None, valid, active)
+    }
+
+    /// Makes a key for a subject of a role, valid for some time.
+    pub fn assume(
+        &self,
+        role: &Role,
+        subject: &str,
+        valid: Duration,
+        active: Option<ClusterKeyName>,
+    ) -> Result<TemporaryKey, KeyRefused> {
+        self.issue(&role.name, Some(Assumed { role_id: role.id(), subject: subject.into() }), valid, active)
+    }
+
+    fn issue(
+        &self,
+        user: &UserId,
+        assumed: Option<Assumed>,
+        valid: Duration,
+        active: Option<ClusterKeyName>,
+    ) -> Result<TemporaryKey, KeyRefused> {
+        let made_with = self.0.cluster_keys.as_ref().ok_or(KeyRefused::Unknown)?.current(active);
         let until_s = self.0.clock.now_ms() / 1000 + valid.as_secs();
-        let made_with = cluster_keys.current(active);
-        let id = Temporary { user: user.clone(), until_s, made_with }.id();
-        let secret = cluster_keys.access_secret(made_with, &id).ok_or(KeyRefused::Unknown)?;
-        let user = Arc::new(User { key: id.clone(), ..User::clone(&known) });
-        Ok(TemporaryKey { user, id, secret, until_s })
+        let temporary = Temporary { user: user.clone(), until_s, made_with, assumed };
+        let id = temporary.id();
+        let Key { secret, user } = self.of_temporary(&id, temporary)?;
+        Ok(TemporaryKey { user, id, secret: secret.0, until_s })
     }
 
     fn of_temporary(&self, id: &str, it: Temporary) -> Result<Key, KeyRefused> {
         let secret = self.0.cluster_keys.as_ref().and_then(|keys| keys.access_secret(it.made_with, id));
         let secret = secret.ok_or(KeyRefused::Unknown)?;
-        let user = self.certain_user(&it.user)?;
-        let in_catalog = self.0.catalog.read().expect("no panic while locked");
-        if in_catalog.users.contains_key(&it.user) && !in_catalog.are_confirmed() {
-            return Err(KeyRefused::Unconfirmed);
-        }
+        let user = match it.assumed {
+            Some(Assumed { role_id, subject }) => {
+                let role = self.role(&it.user)?;
+                if role.id() != role_id {
+                    return Err(KeyRefused::Unknown);
+                }
+                role.user(subject, id.into())
+            }
+            None => {
+                let user = self.certain_user(&it.user)?;
+                let in_catalog = self.0.catalog.read().expect("no panic while locked");
+                if in_catalog.users.contains_key(&it.user) && !in_catalog.are_confirmed() {
+                    return Err(KeyRefused::Unconfirmed);
+                }
+                User { key: id.into(), ..User::clone(&user) }
+            }
+        };
         if it.until_s <= self.0.clock.now_ms() / 1000 {
             return Err(KeyRefused::Expired);
         }
-        Ok(Key { secret: Secret(secret), user: Arc::new(User { key: id.into(), ..User::clone(&user) }) })
+        Ok(Key { secret: Secret(secret), user: Arc::new(user) })
+    }
+
+    /// A role by account and name.
+    pub fn role(&self, name: &UserId) -> Result<Arc<Role>, KeyRefused> {
+        let catalog = self.0.catalog.read().expect("no panic while locked");
+        let role = catalog.roles.get(name).ok_or(catalog.absent())?;
+        if catalog.are_confirmed() { Ok(role.clone()) } else { Err(KeyRefused::Unconfirmed) }
+    }
+
+    /// Whether its users and roles belong to more than one account.
+    pub fn has_several_accounts(&self) -> bool {
+        let file = self.0.file.read().expect("no panic while locked");
+        let catalog = self.0.catalog.read().expect("no panic while locked");
+        // Both maps are sorted by account.
+        let (users, roles) = (catalog.users.keys(), catalog.roles.keys());
+        let ends = [users.clone().next(), users.clone().next_back(), roles.clone().next(), roles.clone().next_back()];
+        let in_catalog = ends.into_iter().flatten().map(|id| &id.account);
+        let mut accounts = file.values().map(|key| &key.user.account).chain(in_catalog);
+        accounts.next().is_some_and(|first| accounts.any(|other| other != first))
     }
 
     /// How to revoke a key that works although the catalog does not have it; `None` for any other id.
@@ -222,7 +275,8 @@ impl Keys {
         if self.0.file.read().expect("no panic while locked").contains_key(first) {
             Some(format!("remove {first} from the credentials file of every node"))
         } else if let Some(temporary) = Temporary::read(first) {
-            Some(format!("it is a temporary key: delete or restrict its user {}", temporary.user.name))
+            let kind = if temporary.assumed.is_some() { "role" } else { "user" };
+            Some(format!("it is a temporary key: delete or restrict its {kind} {}", temporary.user.name))
         } else {
             (first != text).then(|| format!("it is a limited key: delete {first}, which it was made from"))
         }
@@ -271,36 +325,34 @@ impl Keys {
         self.user(id).ok_or_else(|| self.0.catalog.read().expect("no panic while locked").absent())
     }
 
-    /// Whether the catalog's leader has to be asked soon. Only once, if the catalog has no users.
+    /// Whether the catalog's leader has to be asked soon. Only once, if the catalog has no users and no roles.
     pub fn need_confirmation(&self) -> bool {
         let catalog = self.0.catalog.read().expect("no panic while locked");
-        catalog.confirmed.is_none_or(|at| !catalog.users.is_empty() && at.elapsed() >= CONFIRM)
+        catalog.confirmed.is_none_or(|at| !catalog.is_empty() && at.elapsed() >= CONFIRM)
     }
 
     /// Takes over the catalog's users and keys. `confirmed`: at this time, the catalog had no newer ones.
     pub fn learn(&self, table: &AccessTable, confirmed: Option<Instant>) {
         let mut catalog = self.0.catalog.write().expect("no panic while locked");
         if table.revision != catalog.revision {
-            let user = |(id, user): (&UserId, &braid_stream::catalog::User)| {
-                let policy = user.policy.as_deref().map(Policy::stored_for_user);
-                let UserId { account, name } = id.clone();
-                (
-                    id.clone(),
-                    Arc::new(User {
-                        account,
-                        name,
-                        policy: policy.map(Arc::new),
-                        key: String::new(),
-                        limits: Vec::new(),
-                    }),
-                )
+            // Any account can cause a change, and every call waits for this lock. So only new policies are parsed.
+            let user = |(id, stored): (&UserId, &catalog::User)| {
+                let unchanged = catalog.users.get(id).filter(|_| catalog.stored_users.get(id) == Some(stored));
+                (id.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(user_from(id, stored))))
             };
             catalog.users = table.users.iter().map(user).collect();
+            catalog.stored_users = table.users.clone();
             let with_user = |(id, key): (&String, &AccessKey)| {
                 let user = User { key: id.clone(), ..User::clone(catalog.users.get(&key.user)?) };
                 Some((id.clone(), (key.clone(), Arc::new(user))))
             };
             catalog.keys = table.keys.iter().filter_map(with_user).collect();
+            // A role that stays as it is keeps its subjects' debts.
+            let role = |(name, stored)| {
+                let unchanged = catalog.roles.get(name).filter(|known| known.is_made_from(stored));
+                (UserId::clone(name), unchanged.cloned().unwrap_or_else(|| Arc::new(Role::new(name, stored))))
+            };
+            catalog.roles = table.roles.iter().map(role).collect();
             catalog.revision = table.revision;
         }
         catalog.confirmed = confirmed.or(catalog.confirmed);
@@ -314,6 +366,10 @@ impl Keys {
 }
 
 impl CatalogKeys {
+    fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.roles.is_empty()
+    }
+
     /// Whether this copy is recent enough to be trusted.
     fn are_confirmed(&self) -> bool {
         self.confirmed.is_some_and(|at| at.elapsed() < CONFIRMED_MAX)
@@ -321,10 +377,16 @@ impl CatalogKeys {
 
     /// Why a key or user is refused that is not in this copy. A node that has just started knows none.
     fn absent(&self) -> KeyRefused {
-        // A copy without users is confirmed only once.
-        let is_sure = if self.users.is_empty() { self.confirmed.is_some() } else { self.are_confirmed() };
+        // An empty copy is confirmed only once.
+        let is_sure = if self.is_empty() { self.confirmed.is_some() } else { self.are_confirmed() };
         if is_sure { KeyRefused::Unknown } else { KeyRefused::Unconfirmed }
     }
+}
+
+fn user_from(id: &UserId, stored: &catalog::User) -> User {
+    let UserId { account, name } = id.clone();
+    let policy = stored.policy.as_deref().map(|text| Arc::new(Policy::stored_for_user(text)));
+    User { account, name, policy, key: String::new(), limits: Vec::new(), session: None }
 }
 
 /// `length` random letters and digits, of five bits each: for ids and secrets.
@@ -357,8 +419,9 @@ mod tests {
         let key = AccessKey { user: user.clone(), created_ms: 0, until_ms: None, made_with };
         AccessTable {
             revision: 7,
-            users: BTreeMap::from([(user, braid_stream::catalog::User { created_ms: 0, policy: None })]),
+            users: BTreeMap::from([(user, catalog::User { created_ms: 0, policy: None })]),
             keys: BTreeMap::from([(ANN.into(), key)]),
+            roles: BTreeMap::new(),
         }
     }
 

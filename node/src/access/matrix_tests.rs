@@ -170,6 +170,7 @@ fn every_cell_is_decided_as_iam_documents_it() {
                     name: name.into(),
                     policy: own.map(|rows| Arc::new(own_policy(rows))),
                     key: String::new(),
+                    session: None,
                     limits: limits
                         .iter()
                         .map(|(actions, resources)| KeyLimits {

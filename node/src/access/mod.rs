@@ -10,6 +10,7 @@
 //! | `keys` | id → secret and user: from the credentials file (`file`) or from the catalog, with `cluster_key` |
 //! | `guesses` | slows down who guesses a secret |
 //! | `provider`, `temporary` | a token of an OpenID provider → a user's name, and the key that the user gets for it |
+//! | `role` | the subjects of a role, and their rates |
 //! | `operations` | the table of all operations and actions |
 //! | `policy`, `condition`, `patterns`, `variables` | what a user's policy or a stream's says about a call |
 //! | `arn` | the names of streams and tables in policies |
@@ -25,6 +26,7 @@ mod operations;
 mod patterns;
 mod policy;
 mod provider;
+mod role;
 mod temporary;
 mod variables;
 
@@ -33,7 +35,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub use arn::{Home, arn, stream_arn, table_arn, user_arn};
+pub use arn::{Home, arn, iam_arn, stream_arn, table_arn, user_arn};
 use braid_stream::access_key::KeyLimits;
 use braid_stream::catalog::{Owner, UserId};
 
@@ -43,12 +45,13 @@ pub use file::CredentialsError;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use file::parse as parse_keys;
 use keys::within;
-pub use keys::{Key, KeyRefused, Keys, Secret, random_word};
+pub use keys::{Key, KeyRefused, Keys, Secret, TemporaryKey, random_word};
 pub use operations::{Admission, Audit, OPERATIONS, Operation, Scope};
 pub use patterns::{granted_actions, single_action};
 use policy::destinations;
 pub use policy::{Decision, Policy};
-pub use provider::{Provider, ProviderError, TokenError};
+pub use provider::{PREFIX as OIDC_PREFIX, Provider, ProviderError, TokenError, signing_keys};
+pub use role::{Role, Session, SubjectThrottled, check_subject};
 
 /// What a node knows from its secret files.
 #[derive(Clone, Default)]
@@ -91,6 +94,21 @@ impl Principal {
         matches!(self.who, Who::User(_))
     }
 
+    /// The user, if it has an access key.
+    pub fn user(&self) -> Option<&User> {
+        if let Who::User(user) = &self.who { Some(user) } else { None }
+    }
+
+    /// Its session, if it has assumed a role.
+    pub fn session(&self) -> Option<&Session> {
+        self.user()?.session.as_ref()
+    }
+
+    /// Whether its policy has a condition on partition keys.
+    pub fn has_key_conditions(&self) -> bool {
+        self.user().and_then(User::policy).is_some_and(Policy::tests_partition_keys)
+    }
+
     /// What a resource stores about the user who defines it. [`Keys::owner`] is the way back.
     pub fn to_owner(&self) -> Option<Owner> {
         let Who::User(user) = &self.who else { return None };
@@ -120,12 +138,19 @@ pub struct User {
     key: String,
     /// The limits of that key. Each of them counts.
     limits: Vec<KeyLimits>,
+    /// Set for the subject of a role. Its name is then `role/ROLE`.
+    session: Option<Session>,
 }
 
 impl User {
-    /// `arn:aws:iam::ACCOUNT:user/NAME`
+    /// `arn:aws:iam::ACCOUNT:user/NAME`, or that of its session.
     pub fn arn(&self) -> String {
-        user_arn(&self.account, &self.name)
+        self.session.as_ref().map_or_else(|| user_arn(&self.account, &self.name), Session::arn)
+    }
+
+    /// What STS calls the user's id: its name, or its session's id.
+    pub fn id(&self) -> String {
+        self.session.as_ref().map_or_else(|| self.name.clone(), Session::id)
     }
 
     /// `None`: the user may do everything in the account.
@@ -175,6 +200,10 @@ impl fmt::Display for Denied {
             Because::UserSilent => "no policy of the user allows it",
             Because::ResourceSilent => "it belongs to another account, and no policy there allows it",
             Because::KeyLimited => "the access key is limited to less",
+            Because::PartitionKey => "the user's policy does not allow it with this partition key",
+            Because::PartitionKeyUnknown => {
+                "the user's policy tests partition keys, so it depends on each record's key, and rules out aggregates and producers' names"
+            }
             Because::SystemStream => "only the cluster itself changes its own streams",
         };
         write!(f, "{user} may not do {action} on {resource}: {why}")?;
@@ -208,16 +237,22 @@ pub enum Because {
     ResourceSilent,
     /// The access key's own limits don't allow it.
     KeyLimited,
+    /// The user's policy tests partition keys, and does not allow the put.
+    PartitionKey,
+    /// The user's policy tests partition keys, and the call could write others than it shows, or lock out a producer.
+    PartitionKeyUnknown,
     /// The stream is the cluster's own, such as the audit log.
     SystemStream,
 }
 
 /// The circumstances of a call that conditions can test.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Context {
+pub struct Context<'a> {
     pub now_ms: u64,
     /// Whether clients reach this node over TLS.
     pub is_tls: bool,
+    /// One of a put's partition keys. Each is authorized by itself.
+    pub partition_key: Option<&'a str>,
 }
 
 /// A call, as policies see it.
@@ -227,6 +262,8 @@ pub struct Asking<'a> {
     pub account: &'a str,
     /// The user's name.
     pub user: &'a str,
+    /// Set if the caller has assumed a role.
+    pub subject: Option<&'a str>,
     pub action: &'a Operation,
     /// An ARN.
     pub resource: &'a str,
@@ -234,7 +271,7 @@ pub struct Asking<'a> {
     pub tags: &'a BTreeMap<String, String>,
     /// Where the call comes from, if that is known.
     pub from: Option<IpAddr>,
-    pub context: Context,
+    pub context: Context<'a>,
 }
 
 impl<'a> Asking<'a> {
@@ -243,16 +280,28 @@ impl<'a> Asking<'a> {
         from: Option<IpAddr>,
         action: &'a Operation,
         resource: &'a Resource,
-        context: Context,
+        context: Context<'a>,
     ) -> Asking<'a> {
         let Resource { arn, tags, .. } = resource;
-        Asking { account: &user.account, user: &user.name, action, resource: arn, tags, from, context }
+        let subject = user.session.as_ref().map(|session| session.subject.as_str());
+        Asking { account: &user.account, user: &user.name, subject, action, resource: arn, tags, from, context }
+    }
+
+    /// The value of `braid:Subject`. A user is its own subject.
+    fn subject(&self) -> &'a str {
+        self.subject.unwrap_or(self.user)
     }
 
     /// The caller's ARNs. STS presents the user of an OpenID token as a role, so that user has two.
     fn identities(&self) -> impl Iterator<Item = String> {
-        let role = self.user.starts_with(provider::PREFIX).then_some("role");
-        ["user"].into_iter().chain(role).map(|kind| format!("arn:aws:iam::{}:{kind}/{}", self.account, self.user))
+        let prefixes: &[&str] = if self.subject.is_some() {
+            &[""]
+        } else if self.user.starts_with(provider::PREFIX) {
+            &["user/", role::PREFIX]
+        } else {
+            &["user/"]
+        };
+        prefixes.iter().map(|prefix| iam_arn(self.account, &format!("{prefix}{}", self.user)))
     }
 }
 
@@ -275,7 +324,7 @@ pub fn authorize(
     action: &Operation,
     resource: &Resource,
     policy: Option<&Policy>,
-    context: Context,
+    context: Context<'_>,
 ) -> Result<(), Denied> {
     let Who::User(user) = &principal.who else { return Ok(()) };
     let asking = Asking::of(user, principal.from, action, resource, context);
@@ -290,6 +339,9 @@ pub fn authorize(
     let (because, statement) = match (own.map_or(Decision::Allowed, |it| it.decide(&asking)), theirs) {
         (Decision::Denied, _) => (Because::UserDenied, denying(own)),
         (_, Decision::Denied) => (Because::ResourceDenied, denying(policy)),
+        _ if own.is_some_and(|own| own.refuses_partition_key(&asking)) => {
+            (if context.partition_key.is_some() { Because::PartitionKey } else { Because::PartitionKeyUnknown }, None)
+        }
         _ if limited => (Because::KeyLimited, None),
         (Decision::Silent, Decision::Allowed) if at_home => return Ok(()),
         (Decision::Silent, _) if is_destination && !own.is_some_and(|own| own.scopes(action)) => return Ok(()),
@@ -306,7 +358,7 @@ pub fn allowed_by(
     action: &Operation,
     resource: &Resource,
     policy: Option<&Policy>,
-    context: Context,
+    context: Context<'_>,
 ) -> String {
     let Who::User(user) = &principal.who else { return "only users with access keys have policies".into() };
     let asking = Asking::of(user, principal.from, action, resource, context);

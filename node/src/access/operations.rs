@@ -11,7 +11,7 @@ use braid_pipeline::Location;
 use braid_stream::Level;
 use rustc_hash::FxHashMap;
 
-use self::Scope::{Account, Cluster, Consumer, Destination, Function, Resource, Stream, StreamOrConsumer, Table};
+use self::Scope::{Account, Cluster, Consumer, Destination, Function, Iam, Resource, Stream, StreamOrConsumer, Table};
 
 /// An operation, and the rules for it.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub enum Scope {
     Function,
     /// A place in a bucket or in the workers' file system that a delivery writes to.
     Destination,
+    /// An account's users and roles.
+    Iam,
 }
 
 /// Which calls of an operation the audit log records.
@@ -143,6 +145,8 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("braid:ListTagsForSource", Resource("source")).since(Level::SOURCES),
     quiet("braid:ListTagsForTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:ListTriggers", Resource("trigger")).since(Level::RESOURCES),
+    // What ChangeAccess, DescribeAccess and ExplainAccess need in another account than the cluster's.
+    logged("braid:ManageAccess", Iam).since(Level::TENANTS).by_name_only(),
     logged("braid:MoveKeyedState", Cluster).for_operators().since(Level::SLOTS),
     logged("braid:MoveShards", Cluster).for_operators().since(Level::EXTENTS),
     // Every Braid client calls it when it connects, whether it may or not.
@@ -277,6 +281,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("kinesis:UpdateStreamWarmThroughput", Stream).alias(CHANGE),
     quiet("lambda:InvokeFunction", Function).since(Level::RESOURCES),
     quiet("s3:PutObject", Destination).since(Level::RESOURCES),
+    logged("sts:AssumeRole", Iam).since(Level::RESOURCES).by_name_only(),
 ];
 
 const fn row(id: &'static str, scope: Scope, audit: Audit) -> Operation {
@@ -340,6 +345,11 @@ impl Operation {
         OPERATIONS.iter().filter(|row| row.action == row.id)
     }
 
+    /// Whether it writes records to a stream.
+    pub fn is_put(&self) -> bool {
+        matches!(self.action, "kinesis:PutRecord" | "kinesis:PutRecords")
+    }
+
     /// Such as `kinesis`.
     pub fn service(&self) -> &'static str {
         self.id.split_once(':').map_or("", |(service, _)| service)
@@ -400,6 +410,7 @@ mod tests {
                 Resource(kind) => kind,
                 Function => "function",
                 Destination => "destination",
+                Iam => "users, roles",
             };
             let audit = match row.audit {
                 Audit::Always => "always".into(),

@@ -46,9 +46,9 @@ pub fn check_action(pattern: &str) -> Result<(), String> {
     check_action_among(pattern, |_| true)
 }
 
-/// As [`check_action`], for the policy of a stream, which has no say about destinations.
+/// As [`check_action`], for the policy of a stream, which has no say about destinations, users and roles.
 pub fn check_stream_action(pattern: &str) -> Result<(), String> {
-    check_action_among(pattern, |action| action.scope != Scope::Destination)
+    check_action_among(pattern, |action| !matches!(action.scope, Scope::Destination | Scope::Iam))
 }
 
 fn check_action_among(pattern: &str, is_known: fn(&Operation) -> bool) -> Result<(), String> {

@@ -78,6 +78,9 @@ impl Policy {
     pub fn for_resource(text: &str, arn: &str) -> Result<Policy, String> {
         Policy::document(text, |written| {
             let statement = statement(written, check_stream_action)?.checked()?;
+            if statement.tests_partition_keys() {
+                return Err("only the policy of a user or a role can test braid:PartitionKey".into());
+            }
             let Patterns { is_negated, patterns } = &statement.resources;
             let may_match = |pattern: &String| variables::has_any(pattern) || matches(pattern, arn);
             if statement.deny && !is_negated && !patterns.iter().any(may_match) {
@@ -120,6 +123,19 @@ impl Policy {
     /// Whether a condition is about the resource's tags.
     pub fn tests_tags(&self) -> bool {
         self.0.iter().flat_map(|statement| &statement.conditions).any(Condition::tests_tags)
+    }
+
+    /// Whether a condition is about the partition keys of a put.
+    pub fn tests_partition_keys(&self) -> bool {
+        self.0.iter().any(Statement::tests_partition_keys)
+    }
+
+    /// Whether a statement about this put tests partition keys, and the policy does not allow the put's. That is final: a
+    /// stream's policy can't lift it. A put that hides its keys fails too, although `IfExists` and a Deny would let it pass.
+    pub(super) fn refuses_partition_key(&self, asking: &Asking) -> bool {
+        let tests_key = |statement: &Statement| statement.tests_partition_keys() && statement.is_about(asking);
+        let is_allowed = || asking.context.partition_key.is_some() && self.decide(asking) == Decision::Allowed;
+        asking.action.is_put() && self.0.iter().any(tests_key) && !is_allowed()
     }
 
     /// The networks that its conditions name.
@@ -195,14 +211,25 @@ impl Statement {
             let matching = Operation::actions().filter(|action| grants(pattern, action));
             matching.map(|action| action.since).min().unwrap_or(Level::FENCING)
         });
-        let mut texts = self.resources.patterns.iter().chain(self.conditions.iter().flat_map(Condition::texts));
-        let variables = if texts.any(|text| variables::has_any(text)) { Level::FENCING } else { Level::FIRST };
-        actions.chain(self.conditions.iter().map(Condition::level)).fold(variables, Level::max)
+        let texts = self.resources.patterns.iter().chain(self.conditions.iter().flat_map(Condition::texts));
+        let variables = texts.map(|text| variables::level(text));
+        actions.chain(variables).chain(self.conditions.iter().map(Condition::level)).fold(Level::FIRST, Level::max)
+    }
+
+    fn tests_partition_keys(&self) -> bool {
+        self.conditions.iter().any(Condition::tests_partition_keys)
+    }
+
+    /// Whether it covers the call's action and resource.
+    fn is_about(&self, asking: &Asking) -> bool {
+        // The patterns of a NotAction have the opposite of the statement's effect.
+        let covers = if self.deny == self.actions.is_negated { grants } else { withholds };
+        (self.deny || !self.actions.is_negated || !asking.action.by_name_only)
+            && self.actions.holds(|pattern| covers(pattern, asking.action))
+            && self.reaches(asking)
     }
 
     fn decide(&self, asking: &Asking) -> Decision {
-        // The patterns of a NotAction have the opposite of the statement's effect.
-        let covers = if self.deny == self.actions.is_negated { grants } else { withholds };
         let of = |principal: &Principal| match principal {
             Principal::Anybody => Decision::Allowed,
             Principal::Identity(arn) if asking.identities().any(|own| own == *arn) => Decision::Allowed,
@@ -210,11 +237,8 @@ impl Statement {
             Principal::Identity(_) | Principal::Account(_) => Decision::Silent,
         };
         let principal = self.principals.iter().map(of).max().unwrap_or(Decision::Silent);
-        let applies = principal != Decision::Silent
-            && (self.deny || !self.actions.is_negated || !asking.action.by_name_only)
-            && self.actions.holds(|pattern| covers(pattern, asking.action))
-            && self.reaches(asking)
-            && self.conditions.iter().all(|it| it.holds(asking));
+        let applies =
+            principal != Decision::Silent && self.is_about(asking) && self.conditions.iter().all(|it| it.holds(asking));
         match (applies, self.deny) {
             (false, _) => Decision::Silent,
             (true, true) => Decision::Denied,
@@ -303,9 +327,18 @@ mod tests {
     fn asking(action: &str) -> Asking<'_> {
         static TAGS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| [("team".into(), "web".into())].into());
         let now = chrono::DateTime::parse_from_rfc3339("2026-01-31T08:30:00Z").unwrap();
-        let context = Context { now_ms: now.timestamp_millis().cast_unsigned(), is_tls: true };
+        let context = Context { now_ms: now.timestamp_millis().cast_unsigned(), is_tls: true, partition_key: None };
         let (from, action) = (Some("10.1.2.3".parse().unwrap()), Operation::get(action));
-        Asking { account: "123456789012", user: "ann", action, resource: ARN, tags: &TAGS, from, context }
+        Asking {
+            account: "123456789012",
+            user: "ann",
+            subject: None,
+            action,
+            resource: ARN,
+            tags: &TAGS,
+            from,
+            context,
+        }
     }
 
     /// What a policy with this one statement says when user `ann` of account 123456789012 calls PutRecord.

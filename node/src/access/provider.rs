@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once, RwLock};
 
 use braid_env::text;
+use braid_stream::catalog::Trust;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::JwkSet;
@@ -20,6 +21,7 @@ use jsonwebtoken::signature::{Error as NotSigned, Verifier};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation, decode, decode_header};
 use ring::signature as algorithms;
 use serde::Deserialize;
+use serde_json::{Map, Value, json};
 
 use super::follow::follow;
 
@@ -81,8 +83,22 @@ impl Provider {
         Provider { issuer: issuer.into(), audience: audience.into(), keys: Arc::new(RwLock::new(keys)) }
     }
 
+    /// The provider that a role trusts. `own` is the one in this node's settings. `None` if neither has the issuer's keys.
+    pub fn trusted(trust: &Trust, own: Option<&Provider>) -> Option<Provider> {
+        match &trust.keys {
+            Some(keys) => Some(Provider::new(&trust.issuer, &trust.audience, serde_json::from_str(keys).ok()?)),
+            None if own?.issuer == trust.issuer => Some(Provider { audience: trust.audience.clone(), ..own?.clone() }),
+            None => None,
+        }
+    }
+
     /// The name of the user for whom the token is.
     pub fn user(&self, token: &str) -> Result<String, TokenError> {
+        user_name(&self.subject(token)?).ok_or_else(|| TokenError::Invalid("its subject can't be a user's name".into()))
+    }
+
+    /// The subject of a valid token.
+    pub fn subject(&self, token: &str) -> Result<String, TokenError> {
         let invalid = |why: &dyn fmt::Display| TokenError::Invalid(why.to_string());
         let header = decode_header(token).map_err(|e| invalid(&e))?;
         if !ALGORITHMS.contains(&header.alg) {
@@ -106,7 +122,7 @@ impl Provider {
             ErrorKind::ExpiredSignature => TokenError::Expired,
             _ => invalid(&e),
         })?;
-        user_name(&claims.claims.sub).ok_or_else(|| invalid(&"its subject can't be a user's name"))
+        Ok(claims.claims.sub)
     }
 
     /// Keeps reading the provider's keys again, until dropped.
@@ -122,8 +138,31 @@ async fn read(path: &Path) -> Result<JwkSet, ProviderError> {
     serde_json::from_str(&text).map_err(|e| failed(format!("it is not a JSON Web Key Set: {e}")))
 }
 
+/// Reduces a JSON Web Key Set to its public keys for signatures. Certificates would take most of the space, and private keys
+/// must not be stored.
+pub fn signing_keys(text: &str) -> Result<String, String> {
+    const MEMBERS: [&str; 7] = ["kty", "kid", "n", "e", "crv", "x", "y"];
+    #[derive(Deserialize)]
+    struct Written {
+        keys: Vec<Map<String, Value>>,
+    }
+    let malformed = |error: serde_json::Error| format!("it is not a JSON Web Key Set: {error}");
+    let Written { mut keys } = serde_json::from_str(text).map_err(malformed)?;
+    keys.retain(|key| {
+        let member = |name| key.get(name).and_then(Value::as_str);
+        matches!(member("kty"), Some("RSA" | "EC")) && member("use") != Some("enc")
+    });
+    if keys.is_empty() {
+        return Err("it has no RSA or EC key for signatures".into());
+    }
+    keys.iter_mut().for_each(|key| key.retain(|name, _| MEMBERS.contains(&name.as_str())));
+    let reduced = json!({ "keys": keys }).to_string();
+    serde_json::from_str::<JwkSet>(&reduced).map_err(malformed)?;
+    Ok(reduced)
+}
+
 /// Begins the names of users who were made for the provider.
-pub(super) const PREFIX: &str = "oidc=";
+pub const PREFIX: &str = "oidc=";
 
 /// A subject as a user's name. Names can't have `:`, `/` and `|`, which subjects often do. The characters that replace them
 /// are not allowed in subjects, so that two subjects never become the same user.

@@ -4,13 +4,23 @@
 
 use std::borrow::Cow;
 
+use braid_stream::Level;
+
 use super::Asking;
 
-/// A variable's name, in which case does not matter, and its value.
-type Variable = (&'static str, fn(&Asking) -> String);
+struct Variable {
+    /// Case does not matter.
+    name: &'static str,
+    value: fn(&Asking) -> String,
+    /// The lowest feature level whose nodes know it.
+    since: Level,
+}
 
-const VARIABLES: &[Variable] =
-    &[("aws:username", |asking| asking.user.into()), ("aws:PrincipalAccount", |asking| asking.account.into())];
+const VARIABLES: &[Variable] = &[
+    Variable { name: "aws:username", value: |asking| asking.user.into(), since: Level::FENCING },
+    Variable { name: "aws:PrincipalAccount", value: |asking| asking.account.into(), since: Level::FENCING },
+    Variable { name: "braid:Subject", value: |asking| asking.subject().into(), since: Level::TENANTS },
+];
 
 const OPEN: &str = "${";
 
@@ -19,11 +29,17 @@ pub fn has_any(text: &str) -> bool {
     text.contains(OPEN)
 }
 
+/// The lowest feature level whose nodes know all variables of a text.
+pub fn level(text: &str) -> Level {
+    let since = |part| leading(part).map_or(Level::FENCING, |(variable, _)| variable.since);
+    text.split(OPEN).skip(1).map(since).max().unwrap_or(Level::FIRST)
+}
+
 /// Replaces the known variables in `text` with their values.
 pub fn substitute<'a>(text: &'a str, asking: &Asking) -> Cow<'a, str> {
     let Some((head, tail)) = text.split_once(OPEN) else { return Cow::Borrowed(text) };
     let parts = tail.split(OPEN).map(|part| match leading(part) {
-        Some(((_, value), rest)) => value(asking) + rest,
+        Some((variable, rest)) => (variable.value)(asking) + rest,
         None => format!("{OPEN}{part}"),
     });
     Cow::Owned(parts.fold(head.to_string(), |text, part| text + &part))
@@ -34,12 +50,12 @@ pub fn check(text: &str) -> Result<(), String> {
     if text.split(OPEN).skip(1).all(|part| leading(part).is_some()) {
         return Ok(());
     }
-    let known: Vec<String> = VARIABLES.iter().map(|(name, _)| format!("{OPEN}{name}}}")).collect();
-    Err(format!("{text:?} has an unknown policy variable: {} are supported", known.join(" and ")))
+    let known: Vec<String> = VARIABLES.iter().map(|variable| format!("{OPEN}{}}}", variable.name)).collect();
+    Err(format!("{text:?} has an unknown policy variable: {} are supported", known.join(", ")))
 }
 
 /// The variable whose name and closing brace begin `text`, and what follows it.
 fn leading(text: &str) -> Option<(&'static Variable, &str)> {
     let (name, rest) = text.split_once('}')?;
-    Some((VARIABLES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?, rest))
+    Some((VARIABLES.iter().find(|variable| variable.name.eq_ignore_ascii_case(name))?, rest))
 }

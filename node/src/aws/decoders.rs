@@ -158,6 +158,7 @@ pub fn policy(bytes: &[u8]) {
     let asking = Asking {
         account: "123456789012",
         user: "u",
+        subject: None,
         action: crate::access::Operation::get("kinesis:PutRecord"),
         resource: "arn:aws:kinesis:a",
         tags: &Default::default(),

@@ -12,6 +12,12 @@ pub(super) fn denied(it: Denied) -> Fault {
         Because::UserSilent => format!("because no identity-based policy allows the {action} action"),
         Because::ResourceSilent => format!("because no resource-based policy allows the {action} action"),
         Because::KeyLimited => format!("because no session policy allows the {action} action"),
+        Because::PartitionKey => {
+            format!("because no identity-based policy allows the {action} action for this partition key")
+        }
+        Because::PartitionKeyUnknown => {
+            "because its policy tests partition keys, which rules out aggregated and numbered records".to_string()
+        }
         Because::SystemStream => "because only the cluster itself changes its own streams".to_string(),
     };
     let text = format!("User: {user} is not authorized to perform: {action} on resource: {resource} {why}");

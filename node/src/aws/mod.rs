@@ -80,7 +80,7 @@ struct Shared {
     service: Service,
     home: Home,
     identity: Identity,
-    /// `None`: no token is exchanged for a key.
+    /// `None`: the node asks nobody for an access key, so it issues none.
     sts: Option<Sts>,
     /// The web pages that may call this API.
     origins: Vec<String>,

@@ -209,6 +209,7 @@ fn retention(context: &Context) -> Vec<Job<'_>> {
         Job::new("trim old records", GroupLeader, Every(trims), |group| service.retention.trim(GroupId(group))),
         Job::new("trim sealed extents", GroupLeader, Every(trims), |group| service.retention.trim_departed(catalog, GroupId(group))),
         Job::new("raise the retention ceiling", EveryNode, When::Changed(trims / 12), move |_| service.retention.raise_retention_ceiling(catalog, ceiling_ms)),
+        Job::new("mark accounts that are full", CatalogLeader, seconds(5), |_| service.storage_meter.mark_full_accounts()),
         Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.tables.expire_items(GroupId(group))),
         Job::new("expire and compact the device store", GroupLeader, Every(trims), |group| service.tables.tend_device_store(GroupId(group))),
     ]

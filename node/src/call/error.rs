@@ -21,7 +21,7 @@ use braid_stream::scale::ScaleError;
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::throttle::{Limit, Throttled};
 
-use crate::access::KeyRefused;
+use crate::access::{KeyRefused, SubjectThrottled};
 use crate::read::ReadError;
 use crate::replication::ProposeError;
 use crate::routing::RouteError;
@@ -93,7 +93,7 @@ pub enum Reason {
     ConsumerExists,
     /// There is no policy to delete.
     PolicyNotFound,
-    /// There is no such user, or no such access key.
+    /// There is no such user, role or access key.
     UserNotFound,
     /// The stream is encrypted, and the node can't use its key.
     NoStreamKey,
@@ -445,6 +445,20 @@ impl From<Throttled> for Error {
     }
 }
 
+impl From<SubjectThrottled> for Error {
+    fn from(SubjectThrottled { limit, per_s, used_percent, wait }: SubjectThrottled) -> Error {
+        let what = match limit {
+            Limit::BytesIn | Limit::BytesOut => "bytes",
+            Limit::RecordsIn => "records",
+            Limit::CallsOut => "calls",
+        };
+        let wait_ms = wait.as_micros().div_ceil(1_000) as u64;
+        let why = format!("the role allows each subject {per_s} {what} per second: try again in {wait_ms} ms");
+        let reason = Reason::Throttled { limit, used_percent: u32::try_from(used_percent).unwrap_or(u32::MAX) };
+        Error::new(reason, why).retry(Duration::from_millis(wait_ms))
+    }
+}
+
 impl From<RequestError> for Error {
     fn from(error: RequestError) -> Error {
         let (field, why) = match &error {
@@ -583,8 +597,12 @@ fn of_attribute(error: &AttributeError) -> Reason {
 
 fn of_access(error: &AccessError) -> Reason {
     match error {
-        AccessError::Name { .. } | AccessError::PolicyTooLong => Reason::Invalid,
-        AccessError::NoSuchUser { .. } | AccessError::NoSuchKey => Reason::UserNotFound,
+        AccessError::Name { .. } | AccessError::PolicyTooLong | AccessError::Length { .. } | AccessError::NoRate => {
+            Reason::Invalid
+        }
+        AccessError::NoSuchUser { .. } | AccessError::NoSuchRole { .. } | AccessError::NoSuchKey => {
+            Reason::UserNotFound
+        }
         AccessError::KeyId => Reason::Internal,
         AccessError::TooMany { .. } => Reason::LimitExceeded,
     }

@@ -27,15 +27,17 @@ pub enum Check {
     Load,
     /// Moves, migrations and changes of streams advance.
     Progress,
-    /// No limit that all accounts share is nearly used up.
+    /// No limit that all accounts share, and no share of one, is nearly used up.
     Limits,
     /// Its settings fit the cluster as it is now.
     Settings,
+    /// No member of a consumer group that calls it is stuck.
+    Consumers,
 }
 
 impl Check {
     /// Each check with its label in the metrics.
-    pub const ALL: [(Check, &str); 12] = [
+    pub const ALL: [(Check, &str); 13] = [
         (Check::Probes, "probes"),
         (Check::Disk, "disk"),
         (Check::Commit, "commit"),
@@ -48,6 +50,7 @@ impl Check {
         (Check::Progress, "progress"),
         (Check::Limits, "limits"),
         (Check::Settings, "settings"),
+        (Check::Consumers, "consumers"),
     ];
 }
 

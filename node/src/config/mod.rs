@@ -190,6 +190,8 @@ pub struct NodeConfig {
     pub default_retention_hours: u64,
     /// How long a consumer group stays without members. 0: for ever.
     pub group_expiry_hours: u64,
+    /// A member of a consumer group whose application has not asked for records for this long is stuck.
+    pub stuck_member_seconds: u64,
     /// An older backup is overdue; 0: none ever is.
     pub backup_max_age_hours: u64,
     /// The shortest retention that a stream may have, in a new cluster. Not a setting: only tests lower it.

@@ -175,6 +175,8 @@ pub const SETTINGS: &[Setting] = &[
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
         "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")
         .alike(|c| c.group_expiry_hours.to_string()),
+    setting("stuck_member_seconds", whole(1, 86_400), Text("300"),
+        "How long a member of a consumer group may hold shards without asking for records, before `braid doctor` names it"),
     setting("backup_max_age_hours", hours(0, 87_600), Text("26"),
         "The age at which `braid doctor` and the alert call the last backup overdue; 0: never")
         .alike(|c| c.backup_max_age_hours.to_string()),
@@ -240,7 +242,7 @@ pub const SETTINGS: &[Setting] = &[
         .note("The SDKs' waiters sleep for ten seconds unless their first call sees the end. `braid dev` sets 2000."),
     setting("kinesis_allowed_origins", ORIGINS, Text("none"),
         "The origins of web pages whose scripts may call the Kinesis API")
-        .note("See [browsers](../use/kinesis.md#browsers).")
+        .note("See [browsers](../use/browsers.md).")
         .alike(|c| if c.kinesis_allowed_origins.is_empty() { "none".into() } else { c.kinesis_allowed_origins.join(",") }),
     setting("request_deadline_ms", milliseconds(100, 600_000), Text("10000"),
         "Deadline of requests that bring none, and the longest that a request may bring"),

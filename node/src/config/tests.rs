@@ -111,7 +111,7 @@ fn the_snippets_of_other_pages_are_valid() {
         "node_id = 1\nzone = 'a'\ndata_dir = '/d'\ninsecure = 'on'\ncredentials = '/c'\ncluster_key = '/k'\n\
          cluster = '{THREE}'\n"
     );
-    for page in [include_str!("../../../docs/operate/security.md"), include_str!("../../../docs/use/kinesis.md")] {
+    for page in [include_str!("../../../docs/operate/security.md"), include_str!("../../../docs/use/browsers.md")] {
         assert!(page.contains("```toml\n"));
         for snippet in page.split("```toml\n").skip(1).map(|block| block.split_once("```").unwrap().0) {
             if snippet.starts_with("[[key]]") {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use braid_env::time::Instant;
 use braid_proto::v1;
 use braid_stream::catalog::{ConsumerStatus, Quota, ShardMetric};
 use braid_stream::catalog_command::AttributeChange;
@@ -9,7 +10,7 @@ use braid_stream::name::{ConsumerName, ProducerName};
 
 use super::streams::{from_mode, from_tags, stream_name, to_mode, to_tags};
 use crate::call::{Call, Carried, Error};
-use crate::service::Service;
+use crate::service::{AccountShare, Service};
 
 pub async fn change(
     service: &Service,
@@ -39,11 +40,30 @@ pub async fn account(
     call: &Call,
     message: v1::UpdateAccountRequest,
 ) -> Result<v1::UpdateAccountResponse, Error> {
-    let namespace = namespace(service, &message)?;
+    let namespace = match call.principal.user() {
+        Some(user) if message.account.is_empty() && message.namespace.is_empty() => {
+            service.streams.namespace_of(&user.account, "")?
+        }
+        _ => namespace(service, &message)?,
+    };
+    let account = service.streams.account_of(&namespace);
+    if let Some(bytes_max) = message.stored_bytes_max {
+        service.streams.set_storage_quota(call, account, (bytes_max > 0).then_some(bytes_max)).await?;
+    }
     if let Some(v1::Quota { streams, shards }) = message.quota {
         service.streams.set_quota(call, &namespace, Quota { streams, shards }).await?;
     }
     let it = service.streams.account(call, &namespace, message.committed).await?;
+    let mut stored_bytes = None;
+    if message.measure_storage {
+        let stored = service.storage_meter.measure(account, (call.deadline - Instant::now()) / 2).await;
+        stored_bytes = stored.is_complete.then_some(stored.bytes);
+    }
+    let share = |AccountShare { limit, used, most }| v1::AccountShare {
+        limit: limit.into(),
+        used: used as u64,
+        most: most as u64,
+    };
     Ok(v1::UpdateAccountResponse {
         quota: Some(v1::Quota { streams: it.quota.streams, shards: it.quota.shards }),
         streams: it.usage.streams,
@@ -51,6 +71,10 @@ pub async fn account(
         ended_ms: it.account.ended_ms,
         open_shards: it.usage.shards,
         on_demand_streams: it.on_demand_streams,
+        stored_bytes_max: it.stored_bytes_max,
+        stored_bytes,
+        shares: service.streams.shares(account).into_iter().map(share).collect(),
+        account: account.into(),
     })
 }
 

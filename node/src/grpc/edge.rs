@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::Instrument;
 
-use super::Callers;
+use super::{Callers, gzip};
 use crate::access::{Admission, Operation};
 use crate::call::{Error, Reason};
 use crate::intake::{Intake, Refusal};
@@ -84,8 +84,12 @@ impl EdgeLayer {
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     {
         let started = Instant::now();
-        let (head, body) = request.into_parts();
-        let received = match time::timeout(allowed, intake.receive(body, self.bytes_max + PREFIX_BYTES)).await {
+        let (mut head, body) = request.into_parts();
+        let receiving = async {
+            let received = intake.receive(body, self.bytes_max + PREFIX_BYTES).await?;
+            gzip::decompress(intake, &mut head.headers, received, self.bytes_max)
+        };
+        let received = match time::timeout(allowed, receiving).await {
             Ok(Ok(received)) => received,
             Ok(Err(why @ Refusal::NoRoom)) => return to_status(full(why.to_string())).into_http(),
             Ok(Err(Refusal::TooLong(_))) => {

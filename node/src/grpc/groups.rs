@@ -1,16 +1,21 @@
 //! Calls about consumer groups.
 
+use std::time::Duration;
+
 use braid_probe::{Bug, planted};
 use braid_proto::v1;
 use braid_stream::consumer_group::{Commit, Place, Progress, Start};
-use braid_stream::ids::{GroupId, ShardId};
+use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::iterator::IteratorKind;
 use braid_stream::limits::COMMIT_METADATA_BYTES_MAX;
 use braid_stream::name::{ConsumerName, MemberName};
 use braid_stream::sequence::SequenceNumber;
+use braid_stream::{Catalog, Level};
 
 use super::streams::stream_name;
-use crate::call::{Call, Described, Error, GroupCall, GroupReply, Heartbeat, HeldLease, Leases, Metadata, Reason};
+use crate::call::{
+    Call, Described, Error, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Metadata, Reason,
+};
 use crate::service::Service;
 use crate::wire::records::{StartFields, from_start, to_start};
 use crate::wire::shard_index;
@@ -29,19 +34,23 @@ pub async fn heartbeat(
         return Err(Error::invalid("session_ms", why));
     }
     let (mut progress, mut released) = (Vec::new(), Vec::new());
+    let keeps_start_offsets = service.cluster.in_catalog(Catalog::level) >= Level::TENANTS;
     for it in &message.progress {
         let shard = shard_index("progress.shard_id", &it.shard_id)?;
         let number = Some(&it.sequence_number).filter(|text| !text.is_empty());
         let number = number.map(|text| SequenceNumber::parse(text)).transpose();
         let place = match number.map_err(|e| Error::invalid("progress.sequence_number", e))? {
             _ if it.finished => Some(Place::End),
-            number => number.map(Place::After),
+            Some(number) => Some(Place::After(number)),
+            None if keeps_start_offsets => it.start_offset.map(|offset| Place::From(Offset(offset))),
+            None => None,
         };
         progress.extend(place.map(|place| Progress { shard, epoch: it.epoch, place }));
         released.extend(it.released.then_some((shard, it.epoch)));
     }
+    let member = MemberName::parse(&message.member).map_err(|e| Error::invalid("member", e))?;
     let beat = Heartbeat {
-        member: MemberName::parse(&message.member).map_err(|e| Error::invalid("member", e))?,
+        member: member.clone(),
         start: start(service, message.starting_position.as_ref(), "starting_position.type")?,
         progress,
         released,
@@ -57,14 +66,20 @@ pub async fn heartbeat(
         _ => return Err(Error::invalid("metadata_shard_ids", "needs an incarnation")),
     };
     let home = service.consumer_groups.consumer_group_home(&stream, &name);
-    match service.consumer_groups.call(call, &stream, Some(name), &request).await? {
+    let (leases, metadata) = match service.consumer_groups.call(call, &stream, Some(name.clone()), &request).await? {
         GroupReply::Incarnation(issued) => {
-            Ok(v1::ConsumerGroupHeartbeatResponse { incarnation: Some(issued), ..Default::default() })
+            return Ok(v1::ConsumerGroupHeartbeatResponse { incarnation: Some(issued), ..Default::default() });
         }
-        GroupReply::Leases(leases) => Ok(to_leases(&leases, Metadata::new(), home)),
-        GroupReply::LeasesWithMetadata(leases, metadata) => Ok(to_leases(&leases, metadata, home)),
-        other => Err(unexpected(&other)),
+        GroupReply::Leases(leases) => (leases, Metadata::new()),
+        GroupReply::LeasesWithMetadata(leases, metadata) => (leases, metadata),
+        other => return Err(unexpected(&other)),
+    };
+    if let Ok(routes) = service.cluster.router.stream(&stream) {
+        let group = GroupName { stream: routes.stream.id, name };
+        let since_poll = Duration::from_millis(message.since_poll_ms);
+        service.consumer_groups.stuck.note(group, member, since_poll, leases.held.len());
     }
+    Ok(to_leases(&leases, metadata, home))
 }
 
 pub async fn commit(
@@ -130,6 +145,7 @@ fn to_leases(it: &Leases, mut metadata: Metadata, home: Option<GroupId>) -> v1::
         group: held.group.map_or(0, |group| group.0),
         release: held.asked,
         metadata: metadata.remove(&held.shard).map(Into::into),
+        next_offset: held.place.next_offset().map(|offset| offset.0),
     };
     let next_ms = u32::try_from(it.next_ms).unwrap_or(u32::MAX);
     let home_group = home.filter(|home| *home != GroupId::PLACES).map(|home| home.0);

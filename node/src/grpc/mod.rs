@@ -15,6 +15,7 @@ mod cluster;
 mod documents;
 mod edge;
 mod groups;
+mod gzip;
 mod identity;
 mod keyed;
 mod records;
@@ -93,7 +94,10 @@ impl Api {
         let operation = message.specific_operation().unwrap_or_else(M::operation);
         let verdict = match call.principal.is_user().then(|| message.intent(service)) {
             None => Ok(()),
-            Some(Ok(intent)) => Box::pin(service.access.authorize(&call, operation, intent)).await,
+            Some(Ok(intent)) => {
+                let keys = if call.principal.has_key_conditions() { message.partition_keys() } else { None };
+                Box::pin(service.access.authorize(&call, operation, intent.with_keys(keys))).await
+            }
             Some(Err(malformed)) => Err(malformed.into()),
         };
         let is_denied = matches!(verdict, Err(AuthorizationError::Denied { is_probe: false, .. }));

@@ -12,7 +12,8 @@ use super::streams::{from_tags, new_stream, stream_change, stream_name};
 use crate::access::Operation;
 use crate::audit::Parameters;
 use crate::call::{Error, Reader};
-use crate::service::{Intent, Service, Target};
+use crate::service::{Intent, PartitionKeys, Service, Target};
+use crate::wire::slices::from_slices;
 
 /// A call's message.
 pub trait ApiRequest: Name {
@@ -23,6 +24,11 @@ pub trait ApiRequest: Name {
 
     /// The operation to authorize and audit instead of the call's own, if that depends on the message.
     fn specific_operation(&self) -> Option<&'static Operation> {
+        None
+    }
+
+    /// The partition keys of a put. `None` also for one with a producer's name, which could lock out another producer.
+    fn partition_keys(&self) -> Option<PartitionKeys> {
         None
     }
 
@@ -68,8 +74,52 @@ macro_rules! on_the_cluster {
     };
 }
 
+/// Messages that write to the stream `stream_name`, each with the way to its partition keys.
+macro_rules! puts {
+    ($($message:ident: $keys:expr;)*) => {
+        $(impl ApiRequest for v1::$message {
+            fn intent(&self, _: &Service) -> Result<Intent, Error> {
+                Ok(Intent::On(Target::Stream(stream_name(&self.stream_name)?)))
+            }
+
+            fn parameters(&self) -> Parameters {
+                fields!(self; stream_name)
+            }
+
+            fn partition_keys(&self) -> Option<PartitionKeys> {
+                $keys(self)
+            }
+        })*
+    };
+}
+
+puts! {
+    AppendSlicesRequest: keys_of_slices;
+    PutRecordRequest: key_of_record;
+    PutRecordsRequest: keys_of_records;
+}
+
+fn keys_of_slices(put: &v1::AppendSlicesRequest) -> Option<PartitionKeys> {
+    if put.producer.is_some() {
+        return None;
+    }
+    let slices = from_slices(put.slices.clone()).ok()?;
+    let records = Vec::from_iter(slices.iter().flat_map(|slice| slice.records.records()));
+    PartitionKeys::of(records.iter().map(|record| (record.partition_key.as_str(), &record.data)))
+}
+
+fn key_of_record(put: &v1::PutRecordRequest) -> Option<PartitionKeys> {
+    PartitionKeys::of([(&put.partition_key, &put.data)])
+}
+
+fn keys_of_records(put: &v1::PutRecordsRequest) -> Option<PartitionKeys> {
+    if put.producer.is_some() {
+        return None;
+    }
+    PartitionKeys::of(put.records.iter().map(|record| (&record.partition_key, &record.data)))
+}
+
 on_a_stream! {
-    AppendSlicesRequest()
     CommitLeaseRequest(group_name member shard_id)
     ConsumerGroupHeartbeatRequest(group_name member)
     DeleteStreamRequest()
@@ -84,8 +134,6 @@ on_a_stream! {
     ListShardsRequest()
     MergeShardsRequest(shard_to_merge adjacent_shard_to_merge)
     OpenProducerRequest(producer)
-    PutRecordRequest()
-    PutRecordsRequest()
     SetDeletionProtectionRequest(enabled)
     SplitShardRequest(shard_to_split new_starting_hash_key)
     UpdateShardCountRequest(target_shard_count)
@@ -97,7 +145,6 @@ on_the_cluster! {
     AcceptTimeRequest(node_id)
     ClusterStatusRequest()
     DebugNodeRequest()
-    DescribeAccessRequest()
     ConfigureBalancerRequest(automatic maintenance_ms)
     ConfigureTieringRequest(disabled)
     DescribeBalancerRequest(rebalance)
@@ -105,7 +152,6 @@ on_the_cluster! {
     DescribeNodeKeysRequest()
     DescribeStorageRequest()
     DrainNodeRequest(node_id cancel dry_run)
-    ExplainAccessRequest(user action stream_name)
     JoinClusterRequest(zone host new_zone)
     ListObjectsRequest(group after)
     MoveKeyedStateRequest(from_group to_group percent)
@@ -239,21 +285,52 @@ impl ApiRequest for v1::ChangeConsumerGroupRequest {
 
 impl ApiRequest for v1::UpdateAccountRequest {
     fn intent(&self, service: &Service) -> Result<Intent, Error> {
+        let only_reads = self.quota.is_none() && self.stored_bytes_max.is_none();
         match self.committed {
             Some(_) => namespace(service, self).map(Intent::Commit),
+            None if only_reads && self.namespace.is_empty() => Ok(Intent::DescribeAccount(self.account.clone())),
             None => Ok(Intent::On(Target::Cluster)),
         }
     }
 
     fn parameters(&self) -> Parameters {
         let quota = self.quota.map(|quota| json!({ "streams": quota.streams, "shards": quota.shards }));
-        fields!(self; namespace account region committed).with("quota", quota)
+        fields!(self; namespace account region committed stored_bytes_max).with("quota", quota)
+    }
+}
+
+impl ApiRequest for v1::DescribeAccessRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::Access(String::new()))
+    }
+
+    fn parameters(&self) -> Parameters {
+        Parameters::new()
+    }
+}
+
+impl ApiRequest for v1::ExplainAccessRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::Access(self.account.clone()))
+    }
+
+    fn parameters(&self) -> Parameters {
+        fields!(self; user action stream_name)
     }
 }
 
 impl ApiRequest for v1::ChangeAccessRequest {
     fn intent(&self, _: &Service) -> Result<Intent, Error> {
-        Ok(Intent::On(Target::Cluster))
+        use v1::change_access_request::Change;
+        Ok(Intent::Access(match &self.change {
+            Some(Change::PutUser(user)) => user.account.clone(),
+            Some(Change::DeleteUser(user)) => user.account.clone(),
+            Some(Change::CreateKey(key)) => key.account.clone(),
+            Some(Change::PutRole(role)) => role.account.clone(),
+            Some(Change::DeleteRole(role)) => role.account.clone(),
+            // The service checks whose key it is.
+            Some(Change::DeleteKey(_)) | None => String::new(),
+        }))
     }
 
     fn parameters(&self) -> Parameters {
@@ -266,6 +343,13 @@ impl ApiRequest for v1::ChangeAccessRequest {
             Some(Change::DeleteUser(user)) => on_user("DeleteUser", &user.account, &user.name),
             Some(Change::CreateKey(key)) => {
                 on_user("CreateKey", &key.account, &key.user).with("validMs", given(key.valid_ms))
+            }
+            Some(Change::PutRole(role)) => fields!(role; account issuer audience records_per_s bytes_per_s)
+                .with("change", "PutRole")
+                .with("roleName", &role.name)
+                .with("policy", &role.policy),
+            Some(Change::DeleteRole(role)) => {
+                named("DeleteRole").with("account", &role.account).with("roleName", &role.name)
             }
             // Somebody may have pasted the whole ID:SECRET.
             Some(Change::DeleteKey(key)) => named("DeleteKey").with("accessKeyId", key.id.split(':').next()),

@@ -13,6 +13,8 @@ use braid_proto::v1::braid_server::BraidServer;
 use braid_transport::{ServeError, ServeOptions, ServerTls};
 use futures_util::future::{Either, select};
 use http::Request;
+use prost::Message;
+use prost_types::FileDescriptorSet;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -63,8 +65,11 @@ pub async fn serve(
     listener: net::Listener,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
-    let reflection =
-        || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_file_descriptor_set(public_descriptors())
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
     let described = "our own descriptors are well-formed";
     let (health, health_service) = tonic_health::server::health_reporter();
     let says = |health: HealthReporter, status| async move {
@@ -102,12 +107,16 @@ pub async fn serve(
     }
 }
 
+/// Our descriptors, without those of the peers' service: this port does not serve it.
+fn public_descriptors() -> FileDescriptorSet {
+    let mut set = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("our own descriptors are well-formed");
+    set.file.retain(|file| file.package() != "braid.peer.v1");
+    set
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
-    use prost::Message;
-    use prost_types::FileDescriptorSet;
 
     use super::*;
     use crate::access::{OPERATIONS, Operation};
@@ -122,7 +131,10 @@ mod tests {
             .map(|method| method.name())
             .map(|name| Operation::grpc(name).expect(name));
         let kinesis = table().operations().map(|served| Operation::find("kinesis", served.name).expect(served.name));
-        let actions = braid_pipeline::KINDS.iter().flat_map(|kind| kind.iam.actions()).chain(["braid:RunResources"]);
+        let actions = braid_pipeline::KINDS
+            .iter()
+            .flat_map(|kind| kind.iam.actions())
+            .chain(["braid:ManageAccess", "braid:RunResources"]);
         let documents = braid_stream::catalog::DocumentKind::ALL.map(braid_pipeline::DocumentActions::new);
         let actions =
             actions.chain(documents.into_iter().flat_map(|kind| [kind.get, kind.list, kind.put, kind.delete]));

@@ -7,6 +7,7 @@ use braid_proto::v1::braid_server::BraidServer;
 use futures_util::future::{BoxFuture, Either};
 use http::{Request, Response};
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tower::Service;
 
@@ -24,6 +25,7 @@ pub struct ApiFirst {
 impl ApiFirst {
     pub fn new(api: Api, others: Routes) -> ApiFirst {
         let api = BraidServer::new(api)
+            .send_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(REQUEST_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         ApiFirst { api, others: others.prepare() }

@@ -49,7 +49,11 @@ impl AuditTrail {
 
     /// Writes down a call.
     pub fn note_event(&self, event: Event) {
-        if let Some(audit) = &self.log {
+        let Some(audit) = &self.log else { return };
+        // A role has any number of subjects. Their events must not crowd out the users'.
+        if event.principal.session().is_some() {
+            audit.add_use(self.cluster.now_ms(), event);
+        } else {
             audit.add(self.cluster.now_ms(), event);
         }
     }

@@ -26,6 +26,7 @@ mod page;
 mod peers;
 mod read;
 mod resources;
+mod shares;
 mod stats;
 mod status;
 mod streams;
@@ -62,6 +63,7 @@ use controllers::migrations::Migrator;
 use controllers::prober::Prober;
 use controllers::retention::Retention;
 use controllers::shard_moves::ShardMover;
+use controllers::storage_quotas::StorageMeter;
 use controllers::tiering::TieredStorage;
 use devices::Devices;
 use documents::Documents;
@@ -71,18 +73,19 @@ use groups::ConsumerGroups;
 use homes::Homes;
 use read::Reads;
 use resources::Resources;
+use shares::Shares;
 use stats::{Positions, ShardStats};
 use status::Status;
 use streams::Streams;
 use tables::Tables;
 use write::Writes;
 
-pub use access::{AuthorizationError, Intent, TableTarget, Target};
+pub use access::{AuthorizationError, Intent, PartitionKeys, TableTarget, Target};
 pub use admin::{Moving, NodeStanding, NodeSummary};
 pub use controllers::balancer::Round;
 pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView};
 pub use stats::SHARDS_MAX;
-pub use streams::{AccountUse, Changed, Scale, ShardFrom, ShardPage, StreamFrom};
+pub use streams::{AccountShare, AccountUse, Changed, Scale, ShardFrom, ShardPage, StreamFrom};
 
 /// The parts of one node, for the APIs and the background jobs. Cheap to clone.
 #[derive(Clone)]
@@ -116,6 +119,7 @@ pub struct Parts {
     pub retention: Arc<Retention>,
     pub scaler: StreamScaler,
     pub shard_mover: ShardMover,
+    pub storage_meter: StorageMeter,
     pub tiering: Arc<TieredStorage>,
 
     homes: Arc<Homes>,
@@ -154,7 +158,8 @@ impl Service {
         let shown = checks.clone();
         metrics.follow_checks(move || shown.results());
 
-        let cluster = Arc::new(Cluster::new(config, membership.clone(), dialer.clone(), clock, metrics));
+        let shares = Shares::new(config, secrets.keys.clone());
+        let cluster = Arc::new(Cluster::new(config, membership.clone(), dialer.clone(), clock, metrics, shares));
         let audit = Arc::new(AuditTrail::new(cluster.clone(), audit_log));
         let status = Arc::new(Status::new(config, cluster.clone(), membership, dialer.clone(), sealing.clone(), space.clone(), checks.clone()));
         let loads = Arc::new(GroupLoads::new(cluster.clone(), status.clone(), throttle.clone()));
@@ -180,13 +185,14 @@ impl Service {
         let scaler = StreamScaler::new(cluster.clone(), stats.clone());
         let shard_mover = ShardMover::new(cluster.clone(), loads.clone(), throttle, reads.clone(), stats.clone());
         let tiering = Arc::new(TieredStorage::new(cluster.clone(), retention.clone(), space.clone(), bucket));
-        let prober = Prober::new(config, cluster.clone(), status.clone(), checks, readers.clone(), tiering.clone(), space);
+        let prober = Prober::new(config, cluster.clone(), status.clone(), checks, readers.clone(), tiering.clone(), space, reads.clone(), consumer_groups.clone());
+        let storage_meter = StorageMeter::new(cluster.clone(), stats.clone());
         let admin = Admin::new(config, cluster.clone(), status.clone(), loads.clone(), tiering.clone(), dialer, memory.clone());
 
         Service(Arc::new(Parts {
             cluster, memory, status, access, audit, writes, reads, streams, stats, consumer_groups, tables, devices, documents,
             resources, admin, audit_writer, balancer, healer, migrator, prober, retention, scaler, shard_mover, tiering, homes, loads, readers,
-            certificates, key_rotation,
+            certificates, key_rotation, storage_meter,
         }))
     }
 

@@ -49,5 +49,6 @@ fn to_check(check: Check) -> v1::HealthCheck {
         Check::Progress => v1::HealthCheck::Progress,
         Check::Limits => v1::HealthCheck::Limits,
         Check::Settings => v1::HealthCheck::Settings,
+        Check::Consumers => v1::HealthCheck::Consumers,
     }
 }

@@ -213,7 +213,7 @@ pub fn from_verdict(sent: ShardId, it: v1::PutRecordsResultEntry) -> Verdict {
         _ => {
             let detail = ErrorDetail {
                 reason: it.error_code,
-                retryable: it.retryable.unwrap_or(it.error_code() != ErrorReason::InvalidArgument),
+                retryable: it.retryable.unwrap_or_else(|| was_retryable(&it)),
                 retry_after_ms: it.retry_after_ms,
                 leader_address: it.leader_address,
                 last_sequence_number: it.last_sequence_number,
@@ -226,6 +226,27 @@ pub fn from_verdict(sent: ShardId, it: v1::PutRecordsResultEntry) -> Verdict {
         }
     };
     Verdict { shard, outcome, earlier: earlier.ok().flatten() }
+}
+
+/// A leader before version 0.3.0 does not say whether a retry can help.
+fn was_retryable(result: &v1::PutRecordsResultEntry) -> bool {
+    use ErrorReason::{
+        DiskFull, NoLeader, NodeStopping, NotLeader, OutcomeUnknown, Overloaded, PredecessorRefused, ShardClosed,
+        Throttled, WrongRange,
+    };
+    let passing = [
+        Throttled,
+        Overloaded,
+        DiskFull,
+        ShardClosed,
+        WrongRange,
+        NotLeader,
+        NoLeader,
+        NodeStopping,
+        PredecessorRefused,
+        OutcomeUnknown,
+    ];
+    result.retry_after_ms > 0 || passing.contains(&result.error_code())
 }
 
 /// Parses a sequence number from another node.

@@ -26,6 +26,7 @@ mod leases;
 mod memory;
 mod moves;
 mod old_catalog;
+mod plain_grpc;
 mod producers;
 mod readers;
 mod reads;

@@ -105,7 +105,7 @@ fn destinations(users: &[UnscopedUser]) -> Vec<Finding> {
                     Step::run(format!("Or this one, for a user who needs no {noun}:"), statement("Deny", "*")),
                     Step::run(
                         "Then store the policy, unless the user is in the credentials file:",
-                        "braid access user set NAME --policy FILE",
+                        "braid access user set ACCOUNT/NAME --policy FILE",
                     ),
                 ],
             )

@@ -1,8 +1,10 @@
-//! `braid access`: users, their access keys, and what they may do.
+//! `braid access`: users and roles, their access keys, and what they may do.
 //!
 //! Invariant: a key's secret goes to stdout, once, and nowhere else.
 
+mod quota;
 mod rights;
+mod role;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -33,26 +35,9 @@ pub enum Command {
     User(UserCommand),
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Limit how much of the cluster an account may use, or show what it uses
-    ///
-    /// The quota covers all regions, and a shard with raised limits counts as several.
-    /// An account that has more already keeps it, and gets nothing more.
-    ///
-    /// Examples:
-    ///   braid access quota 111122223333
-    ///   braid access quota 111122223333 --streams 10 --shards 40
-    ///   braid access quota 111122223333 --shards none
-    #[command(verbatim_doc_comment)]
-    Quota {
-        /// The account's twelve digits
-        account: String,
-        /// The most streams, or none for no limit
-        #[arg(long, value_name = "NUMBER", value_parser = parse_quota)]
-        streams: Option<Most>,
-        /// The most open shards of all streams together, or none for no limit
-        #[arg(long, value_name = "NUMBER", value_parser = parse_quota)]
-        shards: Option<Most>,
-    },
+    #[command(subcommand)]
+    Role(role::Command),
+    Quota(quota::Args),
     /// Show whether a user may do something, and why not
     ///
     /// Examples:
@@ -74,6 +59,8 @@ pub enum Command {
 }
 
 /// Create, change, list and delete users
+///
+/// Names are about your own account. Operators name a user of another one as ACCOUNT/NAME.
 #[derive(clap::Subcommand)]
 pub enum UserCommand {
     /// Create a user, or change what the user may do
@@ -137,17 +124,6 @@ pub enum KeyCommand {
     },
 }
 
-/// A limit; `None`: there is none.
-#[derive(Copy, Clone, Debug)]
-pub struct Most(Option<u32>);
-
-fn parse_quota(text: &str) -> Result<Most, String> {
-    match text {
-        "none" => Ok(Most(None)),
-        text => text.parse().map(|most| Most(Some(most))).map_err(|_| "it is neither a number nor none".into()),
-    }
-}
-
 #[derive(clap::Args)]
 pub struct SetArgs {
     /// The user's name
@@ -169,7 +145,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
     match command {
         Command::User(command) => users(command, endpoints, format).await,
         Command::Key(command) => keys(command, endpoints, format).await,
-        Command::Quota { account, streams, shards } => quota(&account, streams, shards, endpoints, format).await,
+        Command::Role(command) => role::run(command, endpoints, format).await,
+        Command::Quota(args) => quota::run(args, endpoints, format).await,
         Command::Explain { user, action, stream, from } => {
             let client = endpoints.connect().await?;
             let it = client.explain_access(&user, &action, stream.as_deref(), from).await?;
@@ -186,33 +163,6 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
     }
 }
 
-async fn quota(
-    account: &str,
-    streams: Option<Most>,
-    shards: Option<Most>,
-    endpoints: &Endpoints,
-    format: Format,
-) -> Result<(), Failure> {
-    let client = endpoints.connect().await?;
-    let mut usage = client.account_usage(account).await?;
-    if streams.is_some() || shards.is_some() {
-        let mut quota = usage.quota;
-        quota.streams = streams.map_or(quota.streams, |most| most.0);
-        quota.shards = shards.map_or(quota.shards, |most| most.0);
-        usage = client.set_quota(account, quota).await?;
-    }
-    let rows = [("streams", usage.streams, usage.quota.streams), ("shards", usage.open_shards, usage.quota.shards)];
-    if format == Format::Json {
-        let entry = |(_, used, most): &(&str, u32, Option<u32>)| json!({ "used": used, "most": most });
-        return Ok(print_json(&json!({ "account": account, "streams": entry(&rows[0]), "shards": entry(&rows[1]) }))?);
-    }
-    let mut shown = table(&["", "used", "most"]);
-    for (what, used, most) in rows {
-        shown.add_row([what.to_string(), used.to_string(), most.map_or("no limit".into(), |most| most.to_string())]);
-    }
-    Ok(print_table(&shown)?)
-}
-
 async fn users(command: UserCommand, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
         UserCommand::Set(args) => set_user(args, endpoints, format).await,
@@ -222,9 +172,11 @@ async fn users(command: UserCommand, endpoints: &Endpoints, format: Format) -> R
                 return Ok(print_json(&users.iter().map(user_json).collect())?);
             }
             let mut rows = table(&["user", "may", "access keys"]);
+            let has_accounts = users.iter().any(|user| user.account != users[0].account);
             for user in &users {
+                let name = if has_accounts { format!("{}/{}", user.account, user.name) } else { user.name.clone() };
                 let keys: Vec<String> = user.keys.iter().map(key_text).collect();
-                rows.add_row([user.name.clone(), rights::describe(user.policy.as_deref()), keys.join("\n")]);
+                rows.add_row([name, rights::describe(user.policy.as_deref()), keys.join("\n")]);
             }
             Ok(print_table(&rows)?)
         }

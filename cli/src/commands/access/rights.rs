@@ -21,7 +21,13 @@ pub struct Rights {
     pub tables: Vec<String>,
     #[arg(skip)]
     pub networks: Vec<String>,
+    #[arg(skip)]
+    pub partition_keys: Vec<String>,
 }
+
+/// The condition on partition keys. Calls other than puts have none.
+const KEY_OPERATOR: &str = "StringLikeIfExists";
+const KEY: &str = "braid:PartitionKey";
 
 /// A command, the action that shows a wish to use it, and all actions that it needs.
 const COMMANDS: &[(&str, &str, &[&str])] = &[
@@ -44,6 +50,7 @@ impl Rights {
             streams: names("*:stream/"),
             tables: names("*:table/"),
             networks: texts(&statement["Condition"]["IpAddress"]["aws:SourceIp"]).map(str::to_owned).collect(),
+            partition_keys: texts(&statement["Condition"][KEY_OPERATOR][KEY]).map(str::to_owned).collect(),
         };
         (rights.document() == policy).then_some(rights)
     }
@@ -61,6 +68,7 @@ impl Rights {
             streams: or(self.streams, before.streams),
             tables: or(self.tables, before.tables),
             networks: or(self.networks, before.networks),
+            partition_keys: or(self.partition_keys, before.partition_keys),
         }
     }
 
@@ -76,6 +84,12 @@ impl Rights {
             Some(name) => Err(format!("{name:?} is not a name: give one name to each --stream or --table")),
             None => Ok(()),
         }
+    }
+
+    /// Whether they allow a put of the Kinesis or gRPC API.
+    pub fn allows_puts(&self) -> bool {
+        let mut granted = self.allow.iter().flat_map(|pattern| granted_actions(pattern).unwrap_or_default());
+        granted.any(|action| action.starts_with("kinesis:PutRecord"))
     }
 
     /// What these rights lack for their likely purpose.
@@ -102,7 +116,8 @@ impl Rights {
         notes
     }
 
-    fn document(&self) -> Value {
+    /// The policy with these rights.
+    pub fn document(&self) -> Value {
         let or_all = |list: Vec<String>| if list.is_empty() { vec!["*".into()] } else { list };
         let streams =
             self.streams.iter().map(|name| [format!("*:stream/{name}"), format!("*:stream/{name}/consumer/*")]);
@@ -111,6 +126,9 @@ impl Rights {
         let mut statement = json!({ "Effect": "Allow", "Action": or_all(self.allow.clone()), "Resource": resources });
         if !self.networks.is_empty() {
             statement["Condition"] = json!({ "IpAddress": { "aws:SourceIp": self.networks } });
+        }
+        if !self.partition_keys.is_empty() {
+            statement["Condition"][KEY_OPERATOR] = json!({ KEY: self.partition_keys });
         }
         json!({ "Version": "2012-10-17", "Statement": [statement] })
     }
@@ -123,8 +141,8 @@ impl fmt::Display for Rights {
         f.write_str(if ["", "*"].contains(&actions.as_str()) { "everything" } else { &actions })?;
         let tables = self.tables.iter().map(|name| format!("table {name}"));
         let resources: Vec<String> = self.streams.iter().cloned().chain(tables).collect();
-        let mut limits =
-            [("on", &resources), ("from", &self.networks)].into_iter().filter(|(_, list)| !list.is_empty());
+        let limits = [("on", &resources), ("with the partition key", &self.partition_keys), ("from", &self.networks)];
+        let mut limits = limits.into_iter().filter(|(_, list)| !list.is_empty());
         limits.try_for_each(|(word, list)| write!(f, " {word} {}", list.join(", ")))
     }
 }

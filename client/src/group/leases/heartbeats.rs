@@ -148,7 +148,7 @@ impl Heartbeats {
                         .entry(group)
                         .or_insert_with(|| Arc::new(Tips::new(self.shared.member.clone(), group)));
                     let status = watch::channel(if lease.release { Status::Recalled } else { Status::Held }).0;
-                    let origin = LeaseOrigin::new(&lease);
+                    let origin = LeaseOrigin::new(&lease, self.shared.member.options.start);
                     let granted = ShardLease::new(
                         self.shared.clone(),
                         tips.clone(),

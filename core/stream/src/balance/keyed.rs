@@ -59,7 +59,7 @@ pub fn plan(catalog: &Catalog, reports: &LoadReports) -> Vec<Step> {
         for (from, weight) in placement.weigh(kind) {
             if catalog.is_retired(from) {
                 placement.vacate(from, kind);
-            } else if evens_out || catalog.balances_automatically() && weight > FULL / 2 {
+            } else if evens_out || catalog.balances_automatically() && weight >= FULL / 2 {
                 placement.relieve(from, kind);
             }
         }

@@ -10,10 +10,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, CatalogError, CatalogReply, Violation};
+use super::{Catalog, CatalogError, CatalogReply, Role, Violation};
 use crate::access_key::SEPARATOR;
 use crate::catalog_command::{AccessChange, ChangeAccess};
-use crate::level::{Level, LevelError};
+use crate::level::LevelError;
 use crate::limits::{
     ACCESS_KEY_CHARS_MAX, ACCESS_KEYS_MAX, TIME_MS_MAX, USER_NAME_CHARS_MAX, USER_POLICY_BYTES_MAX, USERS_MAX,
 };
@@ -26,9 +26,12 @@ pub struct AccessTable {
     pub users: BTreeMap<UserId, User>,
     /// By id.
     pub keys: BTreeMap<String, AccessKey>,
+    /// A section of its own.
+    #[serde(skip)]
+    pub roles: BTreeMap<UserId, Role>,
 }
 
-/// A user's account and name.
+/// The account and name of a user or a role.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct UserId {
     /// Twelve digits.
@@ -77,12 +80,13 @@ impl Catalog {
     }
 
     pub(super) fn change_access(&mut self, command: &ChangeAccess) -> Result<CatalogReply, CatalogError> {
-        // Below this level, the catalog's checkpoint has no place for users.
-        if self.head.level < Level::KEYS {
-            return Err(LevelError::NotInForce { needs: Level::KEYS, in_force: self.head.level }.into());
+        // Below this level, the catalog's checkpoint has no place for the change.
+        let needs = command.change.level();
+        if self.head.level < needs {
+            return Err(LevelError::NotInForce { needs, in_force: self.head.level }.into());
         }
         let at_ms = self.head.last_time_ms.max(command.at_ms.min(TIME_MS_MAX));
-        let AccessTable { revision, users, keys } = &mut self.access;
+        let AccessTable { users, keys, roles, .. } = &mut self.access;
         match &command.change {
             AccessChange::PutUser { user, policy } => {
                 check_name(&user.name)?;
@@ -117,23 +121,27 @@ impl Catalog {
             AccessChange::DeleteKey { id } => {
                 keys.remove(id).ok_or(AccessError::NoSuchKey)?;
             }
+            AccessChange::PutRole { role, definition } => self.put_role(role, definition)?,
+            AccessChange::DeleteRole { role } => {
+                roles.remove(role).ok_or_else(|| AccessError::NoSuchRole { role: role.clone() })?;
+            }
         }
-        *revision = self.head.revision + 1;
+        self.access.revision = self.head.revision + 1;
         self.head.last_time_ms = at_ms;
         Ok(CatalogReply::AccessChanged)
     }
 
     pub(super) fn check_access(&self, found: &mut Vec<Violation>) {
-        let AccessTable { revision, users, keys } = &self.access;
+        let AccessTable { revision, users, keys, .. } = &self.access;
         let orphan = keys.values().any(|key| !users.contains_key(&key.user));
-        if orphan || users.len() > USERS_MAX || *revision > self.head.revision {
+        if orphan || users.len() > USERS_MAX || *revision > self.head.revision || !self.has_sound_roles() {
             found.push(Violation::WrongAccess);
         }
     }
 }
 
-/// IAM's rule for names of users.
-fn check_name(name: &str) -> Result<(), AccessError> {
+/// IAM's rule for names of users and roles.
+pub(super) fn check_name(name: &str) -> Result<(), AccessError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "+=,.@_-".contains(c);
     if (1..=USER_NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(allowed) {
         Ok(())
@@ -146,13 +154,19 @@ fn check_name(name: &str) -> Result<(), AccessError> {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AccessError {
     #[error(
-        "{name:?} can't be a user's name: 1 to {USER_NAME_CHARS_MAX} letters, digits and any of +=,.@_- are allowed"
+        "{name:?} can't be the name of a user or role: 1 to {USER_NAME_CHARS_MAX} letters, digits and any of +=,.@_- are allowed"
     )]
     Name { name: String },
     #[error("the policy is too long: at most {USER_POLICY_BYTES_MAX} bytes are allowed")]
     PolicyTooLong,
     #[error("account {} has no user {}", user.account, user.name)]
     NoSuchUser { user: UserId },
+    #[error("account {} has no role {}", role.account, role.name)]
+    NoSuchRole { role: UserId },
+    #[error("a role's {what} must have 1 to {most} bytes")]
+    Length { what: &'static str, most: usize },
+    #[error("a role's rates must be above 0")]
+    NoRate,
     #[error("there is no such access key")]
     NoSuchKey,
     /// A node has drawn an id that exists, or none.

@@ -220,6 +220,11 @@ impl Catalog {
         Ok(CatalogReply::ConsumersSettled { stream: id })
     }
 
+    /// The namespaces whose accounts have settings.
+    pub fn namespaces_with_settings(&self) -> impl Iterator<Item = &str> {
+        self.attributes.accounts.keys().map(String::as_str)
+    }
+
     pub(super) fn set_account(&mut self, command: &SetAccount) -> Result<CatalogReply, AttributeError> {
         let accounts = &mut self.attributes.accounts;
         let known = accounts.contains_key(&command.namespace);

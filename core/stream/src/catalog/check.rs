@@ -125,7 +125,7 @@ pub enum Violation {
     WrongStreamKeys {
         stream: StreamId,
     },
-    /// An access key belongs to no user, or there are too many users.
+    /// An access key belongs to no user, or users or roles exceed their limits.
     WrongAccess,
     /// A stream that this resource uses is deleted.
     ResourceWithoutStream(ResourceKey),
@@ -460,7 +460,9 @@ impl fmt::Display for Violation {
             Violation::WrongShardMoves { stream } => write!(f, "stream {stream} has moves that don't fit its shards"),
             Violation::WrongDocument(key) => write!(f, "{key} lacks its stream, or its versions are out of order"),
             Violation::WrongHomes => f.write_str("the homes and migrations of keyed state don't fit together"),
-            Violation::WrongAccess => write!(f, "an access key belongs to nobody, or there are too many users"),
+            Violation::WrongAccess => {
+                write!(f, "an access key belongs to nobody, or users or roles exceed their limits")
+            }
             Violation::OverQuota { namespace } => write!(f, "the account {namespace:?} has more than its quota"),
             Violation::WrongStep { stream, parents } => {
                 write!(f, "stream {stream}'s shards {parents:?} would not be replaced by what is planned")

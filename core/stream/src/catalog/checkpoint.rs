@@ -68,7 +68,9 @@ const DOCUMENTS: u8 = 18;
 const SAFEGUARDS: u8 = 19;
 const PROCEDURES: u8 = 20;
 const TENANCY: u8 = 21;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=TENANCY;
+const ROLES: u8 = 22;
+const STORAGE_QUOTAS: u8 = 23;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=STORAGE_QUOTAS;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -98,6 +100,8 @@ impl Catalog {
         sections::write(&mut out, SAFEGUARDS, &self.safeguards);
         sections::write(&mut out, PROCEDURES, &self.procedures);
         sections::write(&mut out, TENANCY, &self.storage.tenancy);
+        sections::write(&mut out, ROLES, &self.access.roles);
+        sections::write(&mut out, STORAGE_QUOTAS, &self.storage_quotas);
         Bytes::from(out)
     }
 
@@ -125,9 +129,10 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         changes: found.read(CHANGES)?,
         attributes: found.read(ATTRIBUTES)?,
         former: found.read(FORMER)?,
-        access: found.read(ACCESS)?,
+        access: AccessTable { roles: found.read(ROLES)?, ..found.read(ACCESS)? },
         stream_keys: found.read(STREAM_KEYS)?,
         quotas: found.read(QUOTAS)?,
+        storage_quotas: found.read(STORAGE_QUOTAS)?,
         only_producers: found.read(ONLY_PRODUCERS)?,
         safeguards: found.read(SAFEGUARDS)?,
         resources: found.read(RESOURCES)?,
@@ -184,6 +189,7 @@ impl Flat {
         assert!(it.documents.is_empty(), "there are no documents before level 13");
         assert!(it.safeguards == Safeguards::default(), "there are no safeguards before level 17");
         assert!(it.procedures == Procedures::default(), "there are no procedures before level 17");
+        assert!(it.storage_quotas.is_empty(), "there are no quotas on stored bytes before level 18");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -244,6 +250,7 @@ impl Flat {
             access: AccessTable::default(),
             stream_keys: StreamKeys::default(),
             quotas: Quotas::default(),
+            storage_quotas: BTreeMap::new(),
             only_producers: OnlyProducers::default(),
             safeguards: Safeguards::default(),
             resources: Resources::default(),

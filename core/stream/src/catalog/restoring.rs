@@ -76,6 +76,7 @@ impl Catalog {
             access: self.access,
             stream_keys: self.stream_keys,
             quotas: self.quotas,
+            storage_quotas: self.storage_quotas,
             only_producers: self.only_producers,
             safeguards,
             resources: self.resources.paused(),

@@ -5,6 +5,7 @@ mod packing;
 mod reconcile;
 mod resources;
 mod safeguards;
+mod tenants;
 
 use std::collections::BTreeSet;
 
@@ -159,6 +160,8 @@ fn access_changes() -> impl Strategy<Value = AccessChange> {
         1 => name().prop_map(|name| AccessChange::DeleteUser { user: user(&name) }),
         4 => ("[A-D~]{0,2}", name()).prop_map(|(id, name)| create_key(&id, &name)),
         1 => "[A-D]{0,2}".prop_map(|id| AccessChange::DeleteKey { id }),
+        2 => (name(), 0..3u64).prop_map(|(name, rate)| tenants::put_role(&name, rate)),
+        1 => name().prop_map(|name| AccessChange::DeleteRole { role: user(&name) }),
     ]
 }
 
@@ -275,6 +278,8 @@ fn commands() -> impl Strategy<Value = CatalogCommand> {
         1 => (1..=Level::NEWEST.0).prop_map(|level| set_level(Level(level))),
         3 => accounts(),
         4 => access_changes().prop_map(change_access),
+        1 => option::of(0..3u64).prop_map(tenants::set_storage_quota),
+        1 => (0..3u64).prop_map(tenants::measured),
         2 => (0..4u32, 0..20_000u64).prop_map(|(stream, at_ms)| seal_stream(stream, at_ms)),
         2 => ("[ab]", 0..3u32, "k{0,1}").prop_map(|(name, n, tag)| match create_stream(&name, n, 1000) {
             CatalogCommand::CreateStream(create) => {

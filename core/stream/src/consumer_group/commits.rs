@@ -85,7 +85,7 @@ impl Commits {
             .filter(|lease| (is_current && lease.holder.as_ref() == Some(member)) || planted(Bug::CommitNotFenced));
         let lease = lease.ok_or(ConsumerGroupRefused::LeaseLost { shard })?;
         let progress = Progress { shard, epoch: lease.epoch, place: place.unwrap_or(lease.place) };
-        if last_number >= Some(number) || progress.place < lease.place {
+        if last_number >= Some(number) || lease.place.is_beyond(progress.place) {
             return Err(ConsumerGroupRefused::StaleCommit { shard });
         }
         let replaced = last.map_or(0, |last| last.metadata.len());
@@ -103,8 +103,14 @@ impl Commits {
         Ok(())
     }
 
-    pub(super) fn metadata_bytes(&self, stream: StreamId, name: &ConsumerName) -> usize {
+    /// The metadata of all shards of a consumer group.
+    pub fn metadata_bytes(&self, stream: StreamId, name: &ConsumerName) -> usize {
         self.groups.get(&(stream, name.clone())).map_or(0, |group| group.metadata_bytes)
+    }
+
+    /// The metadata of all consumer groups.
+    pub fn total_metadata_bytes(&self) -> usize {
+        self.metadata_bytes
     }
 
     pub(super) fn split_off(&mut self, leaves: impl Fn(StreamId, &ConsumerName) -> bool) -> Commits {

@@ -73,6 +73,19 @@ impl Script {
 }
 
 #[test]
+fn a_group_keeps_its_first_start_offset_until_it_commits() {
+    let mut script = Script::new(1);
+    script.plan(&members(&["a"]), &BTreeSet::new());
+    let from = |offset| Place::From(Offset(offset));
+    for (reported, next) in [(from(3), 3), (from(50), 3), (after(0, 60), 61), (from(70), 61)] {
+        script.report("a", 0, 1, reported);
+        assert_eq!(script.group().leases[&0].place.next_offset(), Some(Offset(next)), "{reported:?}");
+    }
+    script.change(Change::Reset { start: Start::Horizon });
+    assert_eq!(script.group().leases[&0].place.next_offset(), None);
+}
+
+#[test]
 fn a_new_member_gets_its_share_and_nobody_elses_shards_move() {
     let (mut script, none) = (Script::new(10), BTreeSet::new());
     assert_eq!(script.plan(&members(&["a", "b"]), &none), none);

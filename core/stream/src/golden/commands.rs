@@ -28,7 +28,7 @@ fn catalog_commands() {
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
         BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
         ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource SetPacking
-        ChangeTopology ChangeStorage ChangeDocument ChangeSafeguards AdvanceProcedure
+        ChangeTopology ChangeStorage ChangeDocument ChangeSafeguards AdvanceProcedure ChangeStorageQuota
     };
     let mut encodings = Encodings::new();
     for (name, command) in commands {

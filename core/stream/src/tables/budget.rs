@@ -167,7 +167,8 @@ fn scopes(table: &str, level: Level) -> [(Budget, Option<&str>); 2] {
     [None, Some(account(table))].map(|account| (Budget::of_table(table, level), account))
 }
 
-fn account(table: &str) -> &str {
+/// The account that a table belongs to.
+pub fn account(table: &str) -> &str {
     table.split(['.', '/']).next().unwrap_or_default()
 }
 

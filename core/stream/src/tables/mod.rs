@@ -36,7 +36,7 @@ use std::ops::Bound;
 use braid_probe::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-pub use budget::{Budget, BudgetUsage};
+pub use budget::{Budget, BudgetUsage, account};
 pub use command::{Described, Scan, TableAnswer, TableCommand, TableError, TableRead, What, Write, Written};
 pub use expression::{Action, Comparison, Condition, Operand, Path, Step, Term, Unfit, update as update_item};
 pub(crate) use scan::KeyRange;
@@ -284,6 +284,12 @@ impl Tables {
                 written
             })
             .collect())
+    }
+
+    /// Whether the table has an item with the key of this one.
+    pub fn has_item(&self, table: &str, item: &Item) -> bool {
+        let found = self.by_name.get(table);
+        found.is_some_and(|table| table.spec.schema.key(item).is_some_and(|key| table.items.contains_key(&key)))
     }
 
     /// Answers a question.

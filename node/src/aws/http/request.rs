@@ -77,7 +77,7 @@ pub(in crate::aws) async fn receive(
             let kind = match why {
                 Refusal::TooLong(_) => FaultKind::RequestTooLarge,
                 Refusal::NoRoom => FaultKind::ServiceUnavailable,
-                Refusal::Broken => return Err(Fault::unreadable()),
+                Refusal::Broken | Refusal::NotGzip => return Err(Fault::unreadable()),
             };
             Err(Fault::new(kind, format!("Nothing was done: {why}.")))
         }

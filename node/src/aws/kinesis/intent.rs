@@ -12,9 +12,9 @@ use crate::access::{Operation, Scope};
 use crate::audit::Parameters;
 use crate::aws::denial::denied;
 use crate::aws::wire::fault::Fault;
-use crate::aws::wire::value::Structure;
+use crate::aws::wire::value::{Structure, Value};
 use crate::aws::wire::{self, Form};
-use crate::service::{AuthorizationError, Intent, Target};
+use crate::service::{AuthorizationError, Intent, PartitionKeys, Target};
 
 /// The only members that reach the audit log: no records, iterators or tokens. Those that can be long come last.
 const AUDITED: &[&str] = &[
@@ -99,10 +99,35 @@ impl KinesisCall<'_> {
         Ok(match (operation.name(), consumer) {
             ("CreateStream", _) => Intent::CreateStream(self.new_stream(input)?),
             ("RegisterStreamConsumer", _) => Intent::ChangeAttribute(stream.name, registration(input)?),
+            ("PutRecord" | "PutRecords", _) if self.call.principal.has_key_conditions() => {
+                Intent::On(Target::Stream(stream.name)).with_keys(self.partition_keys(input))
+            }
             (_, Some(Consumer { name, created_s })) => {
                 Intent::On(Target::Consumer { stream: stream.name, name, created_s })
             }
             (_, None) => Intent::On(Target::Stream(stream.name)),
         })
     }
+
+    /// `None` for a put with a producer's name, which could lock out another producer.
+    fn partition_keys(&self, input: &Structure) -> Option<PartitionKeys> {
+        if self.producer.is_some() {
+            return None;
+        }
+        match input.get("Records") {
+            Some(Value::List(entries)) => {
+                let records = entries.iter().map(|entry| match entry {
+                    Value::Structure(entry) => key_and_data(entry),
+                    _ => None,
+                });
+                PartitionKeys::of(records.collect::<Option<Vec<_>>>()?)
+            }
+            _ => PartitionKeys::of(key_and_data(input)),
+        }
+    }
+}
+
+fn key_and_data(record: &Structure) -> Option<(&str, &[u8])> {
+    let Value::Blob(data) = record.get("Data")? else { return None };
+    Some((record.text("PartitionKey")?, data))
 }

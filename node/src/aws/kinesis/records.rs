@@ -83,7 +83,7 @@ impl KinesisCall<'_> {
             _ => of_record(&error, &Subject::stream(stream)),
         };
         if self.is_dry_run {
-            self.api.service.writes.check_put(&stream.name, &records, &options).await.map_err(fault)?;
+            self.api.service.writes.check_put(&self.call, &stream.name, &records, &options).await.map_err(fault)?;
         }
         self.end_dry_run()?;
         self.api.service.writes.put(&self.call, &stream.name, records, &options).await.map_err(fault)

@@ -6,13 +6,14 @@
 //! Not here: whether a caller has these permissions (`mod.rs`).
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use braid_pipeline::Location;
 use braid_stream::catalog::{ResourceKey, Stream};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::Limits;
 use braid_stream::name::{ConsumerName, StreamName};
+use braid_stream::record::AGGREGATE_MAGIC;
 
 use super::AccessControl;
 use crate::access::{Operation, Who};
@@ -25,6 +26,12 @@ pub enum Intent {
     On(Target),
     /// The same, on the stream of an iterator.
     OnIterator(String),
+    /// A put by a user whose policy tests partition keys.
+    Put(StreamName, PartitionKeys),
+    /// Changes, lists or explains the users and roles of an account; empty for the caller's.
+    Access(String),
+    /// Reads the quota and usage of an account; empty for the caller's.
+    DescribeAccount(String),
     /// Lists the streams of a namespace; without one, those that the caller may list.
     ListStreams(Option<String>),
     CreateStream(NewStream),
@@ -50,10 +57,43 @@ pub enum Intent {
     },
 }
 
+impl Intent {
+    /// The same intent, if it is a put of records with these partition keys.
+    pub fn with_keys(self, keys: Option<PartitionKeys>) -> Intent {
+        match (self, keys) {
+            (Intent::On(Target::Stream(stream)), Some(keys)) => Intent::Put(stream, keys),
+            (intent, _) => intent,
+        }
+    }
+}
+
+/// The partition keys of a put: at least one.
+#[derive(Clone, Debug)]
+pub struct PartitionKeys(BTreeSet<String>);
+
+impl PartitionKeys {
+    /// Takes each record's key and data. `None` if a record is an aggregate: consumers would see the keys inside it.
+    pub fn of<K: AsRef<str>, D: AsRef<[u8]>>(records: impl IntoIterator<Item = (K, D)>) -> Option<PartitionKeys> {
+        let mut keys = BTreeSet::new();
+        for (key, data) in records {
+            if data.as_ref().starts_with(&AGGREGATE_MAGIC) {
+                return None;
+            }
+            keys.insert(key.as_ref().to_owned());
+        }
+        (!keys.is_empty()).then_some(PartitionKeys(keys))
+    }
+}
+
 /// What a call acts on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     Cluster,
+    /// An account's users and roles (`root`), or one role (`role/NAME`).
+    Iam {
+        account: String,
+        path: String,
+    },
     /// All streams of an account in a region.
     Account {
         account: String,
@@ -116,11 +156,13 @@ pub struct Permission {
     pub target: Target,
     /// A side effect of another permission needs no Allow of its own, but a Deny holds.
     pub is_implied: bool,
+    /// For a put, if the user's policy tests it.
+    pub partition_key: Option<String>,
 }
 
 impl Permission {
     pub fn new(action: &str, target: Target) -> Permission {
-        Permission { action: Operation::get(action), target, is_implied: false }
+        Permission { action: Operation::get(action), target, is_implied: false, partition_key: None }
     }
 
     pub fn implied(action: &str, target: Target) -> Permission {
@@ -137,7 +179,7 @@ impl Target {
     pub(super) fn stream(&self) -> Option<&StreamName> {
         match self {
             Target::Stream(stream) | Target::Consumer { stream, .. } => Some(stream),
-            Target::Cluster | Target::Account { .. } | Target::Table(_) => None,
+            Target::Cluster | Target::Iam { .. } | Target::Account { .. } | Target::Table(_) => None,
             Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => None,
         }
     }
@@ -157,6 +199,21 @@ impl AccessControl {
             Intent::OnIterator(token) => {
                 vec![own(Target::Stream(self.cluster.stream_with(self.cluster.read_iterator(&token)?.shard).await?))]
             }
+            Intent::Put(stream, PartitionKeys(keys)) => {
+                let with_key = |key| Permission { partition_key: Some(key), ..own(Target::Stream(stream.clone())) };
+                keys.into_iter().map(with_key).collect()
+            }
+            Intent::Access(account) => vec![match self.own_tenant(call, &account) {
+                Some(account) => Permission::new("braid:ManageAccess", Target::Iam { account, path: "root".into() }),
+                None => own(Target::Cluster),
+            }],
+            Intent::DescribeAccount(account) => vec![match self.own_tenant(call, &account) {
+                Some(account) => Permission::new(
+                    "kinesis:DescribeLimits",
+                    Target::Account { account, region: self.home.region.clone() },
+                ),
+                None => own(Target::Cluster),
+            }],
             Intent::ListStreams(namespace) => vec![own(self.listed(call, namespace.as_deref()))],
             Intent::CreateStream(new) => to_create(&new, self.default_retention_ms),
             Intent::UpdateStream(name, change) => {
@@ -204,6 +261,16 @@ impl AccessControl {
             },
             None => Target::Stream(stream.clone()),
         }
+    }
+
+    /// The caller's account, unless that is the cluster's. Such a caller sees and changes no other account.
+    pub fn tenant<'a>(&self, call: &'a Call) -> Option<&'a str> {
+        self.cluster.shares.tenant(&call.principal)
+    }
+
+    /// The same, if `account` is that one, or empty.
+    fn own_tenant(&self, call: &Call, account: &str) -> Option<String> {
+        self.tenant(call).filter(|own| account.is_empty() || account == *own).map(str::to_owned)
     }
 
     /// To list another account's streams is an action on the cluster.

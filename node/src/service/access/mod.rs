@@ -12,6 +12,7 @@
 mod intent;
 mod resources;
 mod revocation;
+mod roles;
 mod users;
 
 use std::collections::BTreeMap;
@@ -27,13 +28,13 @@ use super::audit::AuditTrail;
 use super::cluster::Cluster;
 use super::tables::Tables;
 use crate::access::{
-    self, Audit, Because, Context, Denied, Home, Keys, Operation, Policy, Principal, Resource, Scope, Who, stream_arn,
-    table_arn,
+    self, Audit, Because, Context, Denied, Home, Keys, Operation, Policy, Principal, Resource, Scope, Who, iam_arn,
+    stream_arn, table_arn,
 };
 use crate::call::{Call, Carried, Error, Reason, TableCall, TableResult};
 use crate::config::NodeConfig;
 
-pub use intent::{Intent, Permission, TableTarget, Target};
+pub use intent::{Intent, PartitionKeys, Permission, TableTarget, Target};
 
 /// Why a call may not go ahead.
 #[derive(Debug)]
@@ -80,6 +81,8 @@ pub struct AccessControl {
     /// Whether clients reach this node over TLS.
     serves_tls: bool,
     default_retention_ms: u64,
+    /// The issuer whose keys are in the nodes' settings.
+    oidc_issuer: Option<String>,
 }
 
 impl AccessControl {
@@ -98,6 +101,7 @@ impl AccessControl {
             home: Home::of(config),
             serves_tls: config.tls.is_some(),
             default_retention_ms: config.default_retention_hours * 3_600_000,
+            oidc_issuer: config.oidc_issuer.clone(),
         }
     }
 
@@ -109,6 +113,12 @@ impl AccessControl {
         intent: Intent,
     ) -> BoxFuture<'a, Result<(), AuthorizationError>> {
         async move {
+            // Every client asks for a node's status when it connects, and a refusal costs nothing.
+            if operation.audit != Audit::Never
+                && let Some(session) = call.principal.session()
+            {
+                session.charge_call().map_err(Error::from)?;
+            }
             for mut permission in self.permissions(call, operation, intent).await? {
                 self.catch_up_on(call, &permission.target).await?;
                 self.load_table_tags(call, &call.principal, &mut permission.target).await?;
@@ -185,7 +195,8 @@ impl AccessControl {
         if !principal.is_user() {
             return Ok(()); // no policy applies
         }
-        match self.verdict(principal, permission.action, &permission.target) {
+        let context = Context { partition_key: permission.partition_key.as_deref(), ..self.context() };
+        match self.verdict(principal, permission.action, &permission.target, context) {
             Err(denied) if self.is_workers_job(principal, permission.action, &permission.target, &denied) => Ok(()),
             Err(denied) if !permission.is_implied || denied.is_explicit() => Err(denied),
             _ => Ok(()),
@@ -193,14 +204,20 @@ impl AccessControl {
     }
 
     /// Returns the resource on which policies allow the action: the target, or what it is a part of.
-    fn verdict(&self, principal: &Principal, action: &Operation, target: &Target) -> Result<Resolved, Denied> {
+    fn verdict(
+        &self,
+        principal: &Principal,
+        action: &Operation,
+        target: &Target,
+        context: Context<'_>,
+    ) -> Result<Resolved, Denied> {
         let decide = |target: &Target| {
             let resolved = self.resolve(principal, action, target);
             let Resolved { resource, policy } = &resolved;
             if !action.on_system_streams && target.stream().is_some_and(StreamName::is_system) {
                 return Err(Denied::new(principal, action, resource, Because::SystemStream));
             }
-            access::authorize(principal, action, resource, policy.as_ref(), self.context())?;
+            access::authorize(principal, action, resource, policy.as_ref(), context)?;
             self.check_error_stream(principal, action, target)?;
             Ok(resolved)
         };
@@ -223,7 +240,9 @@ impl AccessControl {
                 Some((Target::Table(TableTarget { index: None, ..table.clone() }), true))
             }
             Target::Account { account, .. } if *account == self.home.account => Some((Target::Cluster, true)),
-            Target::Cluster | Target::Account { .. } | Target::Stream(_) | Target::Table(_) => None,
+            Target::Cluster | Target::Iam { .. } | Target::Account { .. } | Target::Stream(_) | Target::Table(_) => {
+                None
+            }
             Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => None,
         }
     }
@@ -244,6 +263,7 @@ impl AccessControl {
         let Home { account, region } = &self.home;
         match target {
             Target::Cluster => bare(format!("arn:aws:braid:{region}:{account}:cluster"), account),
+            Target::Iam { account, path } => bare(iam_arn(account, path), account),
             Target::Account { account, region } => bare(stream_arn(account, region, "*"), account),
             Target::Table(TableTarget { account, region, name, index, tags }) => {
                 let index = index.as_ref().map(|index| format!("/index/{index}")).unwrap_or_default();
@@ -277,8 +297,8 @@ impl AccessControl {
         }
     }
 
-    fn context(&self) -> Context {
-        Context { now_ms: self.cluster.now_ms(), is_tls: self.serves_tls }
+    fn context(&self) -> Context<'static> {
+        Context { now_ms: self.cluster.now_ms(), is_tls: self.serves_tls, partition_key: None }
     }
 
     /// Waits until this node knows the target, or is sure that it does not exist: it may have tags and a policy.
@@ -286,7 +306,7 @@ impl AccessControl {
         let is_known = match target {
             Target::Stream(stream) => self.cluster.router.stream(stream).is_ok(),
             Target::Consumer { stream, name, created_s } => self.known_consumer(stream, name, *created_s).is_some(),
-            Target::Cluster | Target::Account { .. } | Target::Table(_) => true,
+            Target::Cluster | Target::Iam { .. } | Target::Account { .. } | Target::Table(_) => true,
             Target::Resource(key) => self.cluster.in_catalog(|catalog| catalog.resources().contains_key(key)),
             Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => true,
         };

@@ -84,6 +84,11 @@ impl AccessControl {
         Checked { spec, uses }: &Checked,
         is_new: bool,
     ) -> Result<(), Error> {
+        if call.principal.session().is_some() {
+            let why =
+                format!("the subject of a role can't own a {}: it would stop when the subject's key expires", key.kind);
+            return Err(Error::new(Reason::Denied, why));
+        }
         let reach = Reach {
             source: &uses.source,
             owns_source: uses.owns_source,

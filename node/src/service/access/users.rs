@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_pipeline::Location;
-use braid_stream::catalog::{AccessTable, ResourceKey, UserId};
+use braid_stream::catalog::{AccessError, AccessTable, CatalogError, ResourceKey, UserId};
 use braid_stream::catalog_command::{AccessChange, CatalogCommand, ChangeAccess};
 use braid_stream::name::StreamName;
 
@@ -64,23 +64,33 @@ impl AccessControl {
             // The catalog's refusal would repeat the secret, in its log and in the audit log.
             return Err(Error::invalid("id", "give only the key's id: the part before the colon"));
         }
+        if self.tenant(call).is_some() && !self.users(call).await?.keys.contains_key(&id) {
+            return Err(CatalogError::from(AccessError::NoSuchKey).into());
+        }
         if let Some(how) = self.keys()?.revoked_otherwise(&id) {
             return Err(Error::new(Reason::NotPossible, format!("this key was not deleted; {how}")));
         }
         self.change_access(call, AccessChange::DeleteKey { id }).await
     }
 
-    /// All users and keys of the catalog.
+    /// The users, keys and roles of the catalog that the caller may see.
     pub async fn users(&self, call: &Call) -> Result<AccessTable, Error> {
-        Ok(self.cluster.current_catalog(call).await?.state(|c| c.access().clone()))
+        let mut table = self.cluster.current_catalog(call).await?.state(|c| c.access().clone());
+        if let Some(own) = self.tenant(call) {
+            table.users.retain(|user, _| user.account == own);
+            table.keys.retain(|_, key| key.user.account == own);
+            table.roles.retain(|role, _| role.account == own);
+        }
+        Ok(table)
     }
 
     /// The users who may deliver to any bucket or directory only because no policy says otherwise, each with that action.
-    pub fn unscoped_users(&self) -> BTreeSet<(UserId, &'static str)> {
+    pub fn unscoped_users(&self, call: &Call) -> BTreeSet<(UserId, &'static str)> {
         let Some(keys) = &self.keys else { return BTreeSet::new() };
         self.cluster.in_catalog(|catalog| keys.learn(catalog.access(), None));
         let mut found = BTreeSet::new();
-        for user in keys.users() {
+        let is_visible = |account: &str| self.tenant(call).is_none_or(|own| own == account);
+        for user in keys.users().into_iter().filter(|user| is_visible(&user.account)) {
             let id = || UserId { account: user.account.clone(), name: user.name.clone() };
             found.extend(user.unscoped_destinations(&self.home.account).into_iter().map(|action| (id(), action)));
         }
@@ -106,7 +116,7 @@ impl AccessControl {
         let principal = |from| Principal { who: Who::User(known.clone()), from };
         self.load_table_tags(call, &principal(from), &mut target).await?;
         let explain = |from| -> Result<String, Denied> {
-            let Resolved { resource, policy } = match self.verdict(&principal(from), action, &target) {
+            let Resolved { resource, policy } = match self.verdict(&principal(from), action, &target, self.context()) {
                 Err(denied) if self.is_workers_job(&principal(from), action, &target, &denied) => {
                     return Ok("the user may braid:RunResources, and a resource needs this".into());
                 }
@@ -142,6 +152,8 @@ impl AccessControl {
         let namespace = self.home.namespace(&account, &region).unwrap_or_default();
         Ok(match (scope, name.split_once("/consumer/")) {
             (Scope::Cluster, _) => Target::Cluster,
+            (Scope::Iam, _) if name.is_empty() => Target::Iam { account, path: "root".into() },
+            (Scope::Iam, _) => Target::Iam { account, path: format!("role/{name}") },
             (Scope::Resource(kind), _) if name.is_empty() => Target::Resources { kind: kind.into(), namespace },
             (Scope::Resource(kind), _) => Target::Resource(ResourceKey::new(kind, stream(name)?)),
             (Scope::Function, _) => {
@@ -175,7 +187,7 @@ impl AccessControl {
         }
     }
 
-    async fn change_access(&self, call: &Call, change: AccessChange) -> Result<(), Error> {
+    pub(super) async fn change_access(&self, call: &Call, change: AccessChange) -> Result<(), Error> {
         self.keys()?;
         let command = ChangeAccess { at_ms: self.cluster.now_ms(), change };
         self.cluster.at_catalog(call, CatalogCommand::ChangeAccess(command)).await?;

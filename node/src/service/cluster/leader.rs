@@ -170,6 +170,7 @@ impl Cluster {
     /// Runs on the catalog's leader: proposes the command. Returns the log index up to which the catalog is applied.
     pub async fn decide(&self, command: CatalogCommand) -> Result<LogIndex, Error> {
         let catalog = self.router.catalog()?;
+        let _turn = self.shares.admit(&catalog, &command).await?;
         match catalog.propose(command).await {
             Ok(Ok(_)) => Ok(*catalog.applied().borrow()),
             Ok(Err(refused)) => Err(refused.into()),

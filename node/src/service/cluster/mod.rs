@@ -1,6 +1,6 @@
 //! What every part of the service needs from the cluster: the catalog, the groups' leaders, feature levels and the time.
 //!
-//! Invariant: it stores nothing but routes and connections. The state of a topic belongs to that topic's part.
+//! Invariant: it stores nothing but routes, connections and turns at shares. The state of a topic belongs to that topic's part.
 
 mod extents;
 mod gather;
@@ -18,6 +18,7 @@ use braid_stream::catalog::{Catalog, ClusterKeyName, Node};
 use braid_stream::ids::{GroupId, NodeId, StreamId};
 use braid_stream::name::StreamName;
 
+use super::shares::Shares;
 use crate::call::{Call, Error, Freshness, Reason};
 use crate::clock::NodeClock;
 use crate::config::NodeConfig;
@@ -40,6 +41,7 @@ pub struct Cluster {
     pub nodes: Nodes,
     pub clock: NodeClock,
     pub metrics: Arc<NodeMetrics>,
+    pub shares: Shares,
     deadline: Duration,
 }
 
@@ -51,10 +53,11 @@ impl Cluster {
         dialer: Dialer,
         clock: NodeClock,
         metrics: Arc<NodeMetrics>,
+        shares: Shares,
     ) -> Cluster {
         let router = Router::new(membership);
         let nodes = Nodes::new(dialer, router.clone());
-        Cluster { router, nodes, clock, metrics, deadline: Duration::from_millis(config.request_deadline_ms) }
+        Cluster { router, nodes, clock, metrics, shares, deadline: Duration::from_millis(config.request_deadline_ms) }
     }
 
     /// The longest that a call may take.

@@ -13,4 +13,5 @@ pub mod migrations;
 pub mod prober;
 pub mod retention;
 pub mod shard_moves;
+pub mod storage_quotas;
 pub mod tiering;

@@ -18,6 +18,8 @@ mod commits;
 mod fencing;
 mod members;
 mod routing;
+mod shares;
+mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -52,6 +54,7 @@ use crate::remote::tell_readers;
 use crate::replication::{CatalogHandle, GroupHandle};
 use fencing::Sender;
 use members::{Members, ToTell};
+use stuck::StuckMembers;
 
 /// How long a member may take to give back a shard. It has to finish what it processes, but must not block the others.
 const HAND_OVER: Duration = Duration::from_secs(30);
@@ -76,6 +79,7 @@ pub struct ConsumerGroups {
     members: Mutex<BTreeMap<GroupId, Arc<Members>>>,
     /// How long a consumer group stays without members. 0 means for ever.
     group_expiry_hours: u64,
+    pub stuck: StuckMembers,
 }
 
 impl ConsumerGroups {
@@ -93,6 +97,7 @@ impl ConsumerGroups {
             stats,
             members: Mutex::default(),
             group_expiry_hours: config.group_expiry_hours,
+            stuck: StuckMembers::new(Duration::from_secs(config.stuck_member_seconds)),
         }
     }
 
@@ -248,6 +253,7 @@ impl ConsumerGroups {
             self.cluster.confirm_leader(group).await?;
         } else {
             let report = Change::Report { member: member.clone(), progress: progress.clone(), released };
+            self.cluster.needs_level(group, report.level()).await?;
             self.change(group, name, report).await?;
         }
         let term = group.term();
@@ -327,6 +333,7 @@ impl ConsumerGroups {
 
     /// Runs on the leader of the consumer group's home: proposes the change.
     pub async fn change(&self, group: &GroupHandle, name: &GroupName, change: Change) -> Result<(), Error> {
+        let _turn = self.admit(group, name, &change).await?;
         let command = ConsumerGroupCommand { stream: name.stream, name: name.name.clone(), change };
         match self.homes.propose_keyed(group, GroupCommand::ConsumerGroup(command)).await? {
             Applied::ConsumerGroup(done) => done.map_err(Error::from),
@@ -480,6 +487,7 @@ impl ConsumerGroups {
 fn places(group: &ConsumerGroup, shards: &[(u32, u64)]) -> Vec<(u32, ReaderAt)> {
     let place = |index: u32, opened_ms: u64| match group.leases.get(&index).map(|lease| lease.place) {
         Some(Place::After(number)) => ReaderAt::Next(number.offset.advance(1)),
+        Some(Place::From(offset)) => ReaderAt::Next(offset),
         Some(Place::End) => ReaderAt::Next(Offset(u64::MAX)),
         // All of a later shard is for the group, also while nobody has it: its members may have died before the shard was opened.
         Some(Place::Start) | None => match group.start {

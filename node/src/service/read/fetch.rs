@@ -108,7 +108,7 @@ impl Reads {
         if !has_shard && !call.is_forwarded() && !self.cluster.in_catalog(may_have_had) {
             return Err(Error::invalid("group", format!("the stream has no shard in Raft group {}", watch.group)));
         }
-        let permits = self.subscription_permits(watch.shards.len().div_ceil(SHARDS_PER_PERMIT) as u32)?;
+        let permits = self.subscription_permits(&watch.stream, watch.shards.len().div_ceil(SHARDS_PER_PERMIT))?;
         let mut by_home: BTreeMap<GroupId, Watch> = BTreeMap::new();
         // A forgotten shard is reported as absent. Any group can do that, but the one that was named may be gone.
         let fallback = if has_shard || call.is_forwarded() { watch.group } else { routes.map.routes()[0].group };

@@ -5,6 +5,7 @@
 
 mod fetch;
 mod following;
+mod permits;
 mod subscribe;
 mod subscriptions;
 
@@ -17,13 +18,13 @@ use braid_stream::catalog::StreamShard;
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::iterator::{IteratorKind, IteratorToken, Position};
 use braid_stream::name::StreamName;
-use tokio::sync::Semaphore;
 
 use super::access::AccessControl;
 use super::audit::AuditTrail;
 use super::checks::{CallKind, Checks};
 use super::cluster::{Cluster, Effect, Leader, Subject};
 use super::group_readers::GroupReaders;
+use super::shares::SharedUsage;
 use super::stats::Positions;
 use crate::call::{Begun, Call, Child, Error, Event, Poll, Read, Reader};
 use crate::config::NodeConfig;
@@ -33,6 +34,7 @@ use crate::read::{Budget, Extent, GroupReader, ReadError};
 use crate::remote::CallError;
 use crate::routing::{RouteError, Router, StreamRoutes};
 use crate::throttle::{ShardFacts, ThrottleTable};
+use permits::Permits;
 use subscriptions::Subscriptions;
 
 /// How long a reader at the end of a just-closed shard waits for the shard's children.
@@ -48,8 +50,7 @@ pub struct Reads {
     audit: Arc<AuditTrail>,
     memory: Memory,
     checks: Arc<Checks>,
-    /// One permit for each subscription that this node may serve.
-    permits: Arc<Semaphore>,
+    permits: Permits,
     subscriptions: Subscriptions,
     /// Turns true when the node stops. Without it, subscriptions would outlast any grace period.
     stopping: watch::Sender<bool>,
@@ -77,10 +78,15 @@ impl Reads {
             audit,
             memory,
             checks,
-            permits: Arc::new(Semaphore::new(config.max_subscriptions)),
+            permits: Permits::new(config.max_subscriptions),
             subscriptions: Subscriptions::default(),
             stopping: watch::channel(false).0,
         }
+    }
+
+    /// The subscriptions that this node serves.
+    pub fn subscription_usage(&self) -> SharedUsage {
+        self.permits.usage()
     }
 
     /// Creates an iterator for a shard.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_stream::ids::{GroupId, Offset, ShardId};
+use braid_stream::name::StreamName;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use tokio::sync::OwnedSemaphorePermit;
 
+use super::permits::Permit;
 use super::{Reads, to_event};
 use crate::call::{Call, Error, Events, Reason, Subscribe};
 use crate::read::subscribe::subscribe;
@@ -18,7 +19,7 @@ impl Reads {
     /// Pushes a shard's records as they are committed.
     pub async fn subscribe(self: &Arc<Self>, call: &Call, request: &Subscribe) -> Result<Events, Error> {
         let subject = self.cluster.subject_named(&request.stream, request.shard).await?;
-        let permit = self.subscription_permits(1)?;
+        let permit = self.subscription_permits(&request.stream, 1)?;
         let events = self.events(call, &subject, request).await?;
         let events = self.across_moves(call, subject, request, events);
         let events =
@@ -45,18 +46,16 @@ impl Reads {
         self.at_home(call, subject, here, there).await
     }
 
-    pub(super) fn subscription_permits(&self, count: u32) -> Result<OwnedSemaphorePermit, Error> {
-        self.permits.clone().try_acquire_many_owned(count).map_err(|_| {
-            let why = "this node has as many subscriptions as it may";
-            Error::new(Reason::LimitExceeded, why).retry(Duration::from_secs(1))
-        })
+    pub(super) fn subscription_permits(&self, stream: &StreamName, count: usize) -> Result<Permit, Error> {
+        let shares = &self.cluster.shares;
+        self.permits.take(shares.account_of(stream), count, shares.apply())
     }
 
     /// Ends `events` when the node stops, and holds `permit` for as long as they last.
     pub(super) fn until_shutdown<T: 'static>(
         &self,
         events: BoxStream<'static, T>,
-        permit: OwnedSemaphorePermit,
+        permit: Permit,
     ) -> BoxStream<'static, T> {
         let mut stopping = self.stopping.subscribe();
         let stopped = async move {

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a consumer that was registered through one node is visible through every other node.
 
-use braid_stream::catalog::{Account, Attributes, Quota, StreamMode, Usage};
+use braid_stream::Level;
+use braid_stream::catalog::{Account, Attributes, Quota, StorageQuotaChange, StreamMode, Usage};
 use braid_stream::catalog_command::{
     AttributeChange, CatalogCommand, ChangeAttributes, SealStream, SetAccount, SetQuota,
 };
@@ -15,6 +16,7 @@ use crate::call::{Call, Carried, Error, Freshness};
 use crate::config::{is_account, is_region};
 use crate::service::access::Target;
 use crate::service::page::Page;
+use crate::service::shares::{CatalogLimit, SharedLimit};
 
 /// A stream's mode and attributes, before and after a change.
 #[derive(Clone, Debug)]
@@ -35,6 +37,16 @@ pub struct AccountUse {
     pub open_shards: u32,
     /// Streams whose number of shards the cluster manages.
     pub on_demand_streams: u32,
+    /// What its streams may hold, in all regions.
+    pub stored_bytes_max: Option<u64>,
+}
+
+/// An account's part of a limit that all accounts share.
+#[derive(Clone, Debug)]
+pub struct AccountShare {
+    pub limit: &'static str,
+    pub used: usize,
+    pub most: usize,
 }
 
 impl Streams {
@@ -116,6 +128,7 @@ impl Streams {
                 usage: if quota == Quota::default() { plain } else { c.usage(namespace) },
                 open_shards,
                 on_demand_streams: u32::try_from(on_demand).unwrap_or(u32::MAX),
+                stored_bytes_max: c.storage_quotas().get(self.account_of(namespace)).map(|quota| quota.bytes_max),
             }
         }))
     }
@@ -123,6 +136,35 @@ impl Streams {
     /// Sets what a namespace may use at most. What it has already, it keeps.
     pub async fn set_quota(&self, call: &Call, namespace: &str, quota: Quota) -> Result<(), Error> {
         self.cluster.at_catalog(call, CatalogCommand::SetQuota(SetQuota { namespace: namespace.into(), quota })).await
+    }
+
+    /// Sets what an account's streams may hold. What they hold already, they keep.
+    pub async fn set_storage_quota(&self, call: &Call, account: &str, bytes_max: Option<u64>) -> Result<(), Error> {
+        // A client repeats the quotas that it does not change, and the feature level may be too low for this one.
+        let known = self.cluster.current_catalog(call).await?.state(|c| c.storage_quotas().get(account).copied());
+        if known.map(|quota| quota.bytes_max) == bytes_max {
+            return Ok(());
+        }
+        self.cluster.in_force(Level::TENANTS).await?;
+        let change = StorageQuotaChange::Set { account: account.into(), bytes_max };
+        self.cluster.at_catalog(call, CatalogCommand::ChangeStorageQuota(change)).await
+    }
+
+    /// The account's part of each of the catalog's limits, in this node's copy.
+    pub fn shares(&self, account: &str) -> Vec<AccountShare> {
+        let shares = &self.cluster.shares;
+        let has_shares = shares.apply();
+        let share = |catalog: &_, limit| {
+            let usage = shares.usage(catalog, limit);
+            let most = if has_shares { usage.share(account) } else { usage.most };
+            AccountShare { limit: SharedLimit::Catalog(limit).label(), used: usage.held_by(account), most }
+        };
+        self.cluster.in_catalog(|catalog| CatalogLimit::all().map(|limit| share(catalog, limit)).collect())
+    }
+
+    /// The account that a namespace belongs to.
+    pub fn account_of<'a>(&'a self, namespace: &'a str) -> &'a str {
+        self.home.account_of(Some(namespace))
     }
 
     /// The namespace of an account's streams. Without a region, in the cluster's own.

@@ -33,7 +33,7 @@ use crate::sealing::Sealing;
 use crate::service::page::Page;
 use crate::tier::leader::Tiering;
 
-pub use attributes::{AccountUse, Changed};
+pub use attributes::{AccountShare, AccountUse, Changed};
 pub use reshard::Scale;
 
 /// Where a list of streams begins.

@@ -4,6 +4,7 @@
 //! group first.
 
 mod device_store;
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -197,6 +198,7 @@ impl Tables {
                 read(group, slots, request)
             }
             (TableCall::Change(command), _) => {
+                let _turn = or_refuse!(self.admit(group, command).await);
                 match self
                     .homes
                     .propose_keyed(group, GroupCommand::Tables(command.clone().at(self.cluster.now_ms())))

@@ -11,6 +11,7 @@
 //!
 //! Rare steps are boxed: every put would allocate and copy the space for their futures.
 
+mod allowances;
 mod append;
 mod forward;
 mod leader;
@@ -88,6 +89,7 @@ impl Writes {
     ) -> Result<Vec<Verdict>, Error> {
         let routes = self.cluster.router.serving_stream(name).await?;
         check_request(&records, &routes.limits)?;
+        self.check_allowances(call, &routes.stream, || (records.len() as u64, records.iter().map(Record::size).sum()))?;
         if options.all_or_nothing {
             // An older node, to which this one forwards the call, would not see that.
             Box::pin(self.cluster.in_force(Level::ONLY_PRODUCERS)).await?;
@@ -106,9 +108,16 @@ impl Writes {
     }
 
     /// Fails if the stream would refuse these records, as far as this node can tell without storing them.
-    pub async fn check_put(&self, name: &StreamName, records: &[Record], options: &PutOptions) -> Result<(), Error> {
+    pub async fn check_put(
+        &self,
+        call: &Call,
+        name: &StreamName,
+        records: &[Record],
+        options: &PutOptions,
+    ) -> Result<(), Error> {
         let routes = self.cluster.router.serving_stream(name).await?;
         check_request(records, &routes.limits)?;
+        self.check_storage_quota(call, &routes.stream)?;
         let producer = options.numbers.as_ref().map(|numbers| &numbers.producer);
         match self.cluster.in_catalog(|catalog| catalog.only_producer(routes.stream.id).cloned()) {
             Some(only) if producer != Some(&only) => Err(Error::new(

@@ -38,6 +38,10 @@ impl Writes {
         let router = &self.cluster.router;
         let routes = router.serving_stream(name).await?;
         check_slice_sizes(slices, &routes.limits)?;
+        self.check_allowances(call, &routes.stream, || {
+            let all = || slices.iter().map(|slice| &slice.records);
+            (all().map(|records| u64::from(records.count())).sum(), all().map(EncodedRecords::size).sum())
+        })?;
         let cost = slices.iter().map(|slice| shedding::slice_cost(&slice.records)).sum();
         let permit = self.shed_or_admit(call, &routes, cost)?;
 

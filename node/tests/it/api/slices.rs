@@ -182,6 +182,7 @@ async fn a_forwarded_fetch_returns_what_the_leader_does_in_both_forms() {
     let start = v1::StartingPosition { r#type: v1::ShardIteratorType::TrimHorizon.into(), ..Default::default() };
     for accept_encoded in [false, true] {
         let fetch = v1::FetchRecordsRequest {
+            track_lag: false,
             stream_name: "s".into(),
             shard_id: "shardId-000000000000".into(),
             starting_position: Some(start.clone()),

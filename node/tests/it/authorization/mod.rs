@@ -4,6 +4,7 @@ mod devices;
 mod parity;
 mod restrictions;
 mod revocation;
+mod tenants;
 
 use braid_node::config::NodeConfig;
 use braid_proto::v1;

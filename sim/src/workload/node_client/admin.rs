@@ -190,7 +190,10 @@ impl NodeClient {
 
     async fn set_quota(&self, node: usize, namespace: &str, shards: u32) -> Done {
         let quota = Some(v1::Quota { streams: None, shards: Some(shards) });
-        let request = v1::UpdateAccountRequest { namespace: namespace.into(), quota, ..Default::default() };
+        // Half of the quotas limit bytes too, and the others remove that limit.
+        let stored_bytes_max = Some(u64::from(shards % 2) << 20);
+        let request =
+            v1::UpdateAccountRequest { namespace: namespace.into(), quota, stored_bytes_max, ..Default::default() };
         self.accept(node, request, |mut node, request| async move { node.update_account(request).await }).await
     }
 

@@ -16,7 +16,14 @@ fn document(statements: &[Value]) -> String {
 
 fn ann(statements: &[Value]) -> User {
     let policy = Some(Arc::new(Policy::of_user(&document(statements)).unwrap()));
-    User { account: "111122223333".into(), name: "ann".into(), policy, key: String::new(), limits: Vec::new() }
+    User {
+        account: "111122223333".into(),
+        name: "ann".into(),
+        policy,
+        key: String::new(),
+        limits: Vec::new(),
+        session: None,
+    }
 }
 
 fn unscoped(statements: &[Value]) -> Vec<&'static str> {

@@ -24,6 +24,8 @@ use crate::replication::{CatalogHandle, GroupReplica, Groups};
 use crate::service::checks::{Checks, Source, Symptom};
 use crate::service::cluster::Cluster;
 use crate::service::group_readers::GroupReaders;
+use crate::service::groups::ConsumerGroups;
+use crate::service::read::Reads;
 use crate::service::status::Status;
 
 /// How long a leader may take to confirm its leadership.
@@ -46,6 +48,8 @@ pub struct Prober {
     readers: Arc<GroupReaders>,
     tiering: Arc<TieredStorage>,
     space: Arc<DiskSpace>,
+    reads: Arc<Reads>,
+    consumer_groups: Arc<ConsumerGroups>,
     /// Whether the configuration has this node as the only initial member.
     is_sole_founder: bool,
     bucket: Mutex<bucket::History>,
@@ -54,6 +58,7 @@ pub struct Prober {
 }
 
 impl Prober {
+    #[expect(clippy::too_many_arguments, reason = "they are the parts that it may use")]
     pub fn new(
         config: &NodeConfig,
         cluster: Arc<Cluster>,
@@ -62,6 +67,8 @@ impl Prober {
         readers: Arc<GroupReaders>,
         tiering: Arc<TieredStorage>,
         space: Arc<DiskSpace>,
+        reads: Arc<Reads>,
+        consumer_groups: Arc<ConsumerGroups>,
     ) -> Prober {
         let is_sole_founder = config.cluster.iter().all(|member| member.id == config.node_id);
         Prober {
@@ -71,6 +78,8 @@ impl Prober {
             readers,
             tiering,
             space,
+            reads,
+            consumer_groups,
             is_sole_founder,
             bucket: Mutex::default(),
             distant_reads: Mutex::default(),
@@ -90,7 +99,8 @@ impl Prober {
         symptoms.extend(self.claim_symptom(catalog));
         symptoms.extend(self.founder_symptom(catalog));
         symptoms.extend(progress::symptoms(catalog, groups));
-        symptoms.extend(limits::measure(catalog, groups, &self.cluster.metrics));
+        symptoms.extend(self.limit_symptoms(catalog, groups));
+        symptoms.extend(self.consumer_groups.stuck.symptoms());
         self.checks.observe(Source::Round, symptoms);
         self.checks.calls.forget_old();
         self.forget_failed_reads(groups);
