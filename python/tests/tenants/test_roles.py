@@ -333,12 +333,12 @@ def test_a_throttled_subject_can_connect_with_the_command(site, clicks):
 
 
 @pytest.mark.parametrize("way", BATCH_WAYS)
-@pytest.mark.parametrize("rate", ["--records-per-second=1", "--bytes-per-second=100"])
+@pytest.mark.parametrize("rate", ["--records-per-second=15", "--bytes-per-second=100"])
 def test_each_subject_has_its_own_rate_on_each_node(site, clicks, way, rate):
     role = new_role(site, clicks, rate)
     key = visit(site, role, "ann")
     renewed = visit(site, role, "ann")
-    # An idle subject may make one larger call. This one leaves a debt of over eight minutes.
+    # An idle subject may make one larger call. This one leaves a debt of over 30 s. The calls stay below 15.
     put_soon(Writer(site, key, clicks), way, *[("ann", bytes(100))] * 500)
 
     for ann in (Writer(site, key, clicks), Writer(site, renewed, clicks)):
@@ -349,12 +349,12 @@ def test_each_subject_has_its_own_rate_on_each_node(site, clicks, way, rate):
 
 
 def test_a_throttled_subject_learns_why_and_writes_again(site, clicks):
-    role = new_role(site, clicks, "--records-per-second=1")
+    role = new_role(site, clicks, "--records-per-second=10")
     ann = Writer(site, visit(site, role, "ann"), clicks)
     put_soon(ann, "kinesis PutRecords", *[("ann", b"")] * 500)
     with pytest.raises(ann.kinesis.exceptions.ProvisionedThroughputExceededException) as raised:
         ann.kinesis.put_record(StreamName=clicks, PartitionKey="ann", Data=b"")
-    assert "each subject 1 records" in raised.value.response["ResponseMetadata"]["HTTPHeaders"]["x-braid-detail"]
+    assert "each subject 10 records" in raised.value.response["ResponseMetadata"]["HTTPHeaders"]["x-braid-detail"]
     set_role(site, name_of(role), "--records-per-second=1000")
     put_soon(ann, PUT, ("ann", b""))
 
@@ -522,7 +522,7 @@ def test_a_second_account_has_its_own_roles(site, clicks):
         (["--allow=kinesis:PutRecord", "--issuer=https://id.example.com", "--audience=shop"], "oidc_issuer"),
         (["--allow=kinesis:PutRecord", "--partition-key=${braid:Subjekt}"], "unknown policy variable"),
         # What bash makes of "${braid:Subject}".
-        (["--allow=kinesis:PutRecord", "--partition-key="], "--partition-key"),
+        (["--allow=kinesis:PutRecord", "--partition-key="], "single quotes"),
         (["--allow=firehose:PutRecord", *OWN_KEY], "--partition-key"),
     ],
     ids=["no rights", "action", "no audience", "no keys", "variable", "empty key", "key without puts"],
