@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from datetime import datetime, timedelta, timezone
 
 import braid
 import pytest
@@ -195,3 +196,17 @@ def test_heartbeats_tell_the_start_and_the_time_since_the_last_poll(new_stream, 
 def test_bad_options_are_refused(client, options):
     with pytest.raises((TypeError, ValueError), match=next(iter(options))):
         client.stream("unused").group("billing", **options)
+
+
+@pytest.mark.parametrize("missing", [[], ["FetchRecords"]], ids=["fetching", "polling"])
+def test_records_before_a_future_start_are_not_missed(new_stream, without_calls, missing):
+    without_calls(*missing)
+    stream = new_stream(1)
+    start = datetime.now(timezone.utc) + timedelta(seconds=5)
+    with stream.group("billing", start=start) as member:
+        assert member.poll(1) is None
+    write(stream, range(10))
+    wait_for("the start time has passed", lambda: datetime.now(timezone.utc) > start + timedelta(seconds=1))
+    write(stream, range(10, 20))
+    with stream.group("billing") as member:
+        assert member.poll(BOUND_S).missed == 0

@@ -209,7 +209,7 @@ class Consumer(Handle):
         return None
 
     def _on_first_read(self, reader: ShardReader) -> None:
-        """The reader knows its `start_offset` now."""
+        """The reader has its `start_offset` now, or never gets one."""
 
     def _on_selected(self, offer: Offer) -> None:
         """This batch becomes the current one."""

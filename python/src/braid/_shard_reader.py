@@ -75,8 +75,9 @@ class ShardReader:
         self.shard_id = shard_id
         if start.type == v1.SHARD_ITERATOR_TYPE_AFTER_SEQUENCE_NUMBER:
             start_offset = next_offset(start.sequence_number)
-        # Known after the first read, at the latest.
+        # Known after the first read, unless that comes before the time of `start`.
         self.start_offset = start_offset
+        self._is_counting = start_offset is not None
         self._next_offset = start_offset or 0
         self._transport = transport
         self._stream = stream
@@ -154,7 +155,7 @@ class ShardReader:
         self._iterator = ""
         self._is_at_tip = not response.has_more
         self._not_before = time.monotonic() + response.throttle_ms / 1000
-        return self._advance(response.event)
+        return self._advance(response.event, response.time_ms)
 
     async def _poll(self, max_bytes: int, deadline: float) -> Chunk:
         if not self._iterator:
@@ -194,7 +195,8 @@ class ShardReader:
             v1.SubscribeToShardEvent(continuation_sequence_number=response.continuation_sequence_number)
         )
 
-    def _advance(self, event: v1.SubscribeToShardEvent) -> Chunk:
+    def _advance(self, event: v1.SubscribeToShardEvent, leader_time_ms: int = 0) -> Chunk:
+        """Only a fetch tells the leader's time. Without it, the client's clock has to do."""
         position = event.continuation_sequence_number and position_after(event.continuation_sequence_number)
         end = next_offset(position) if position else 0
         if event.encoded.runs:
@@ -205,8 +207,12 @@ class ShardReader:
             count = len(event.records)
         has_gap = event.HasField("gap")
         end = max(end, event.gap.end_offset)
-        if self.start_offset is None:
-            self.start_offset = self._next_offset = event.gap.first_offset if has_gap else end - count
+        if not self._is_counting:
+            self._is_counting = True
+            self._next_offset = event.gap.first_offset if has_gap else end - count
+            # A later reader rightly skips the records that arrive before a time in the future.
+            if self._start.timestamp_ms <= (leader_time_ms or time.time() * 1000):
+                self.start_offset = self._next_offset
         missed = max(0, end - count - self._next_offset)
         self._next_offset = max(end, self._next_offset)
         if position:
