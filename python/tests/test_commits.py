@@ -210,3 +210,40 @@ def test_records_before_a_future_start_are_not_missed(new_stream, without_calls,
     write(stream, range(10, 20))
     with stream.group("billing") as member:
         assert member.poll(BOUND_S).missed == 0
+
+
+def test_a_repeated_commit_reports_that_the_shard_is_lost(new_stream, proxy):
+    stream = new_stream(1)
+    write(stream, range(10))
+    with braid.Client(proxy.endpoint, timeout=3) as client:
+        member = client.stream(stream.name).group("billing", session_timeout=5)
+        assert member.poll(BOUND_S)
+        with stream.group("billing") as successor:
+            with proxy.losing("requests"):
+                with pytest.raises(braid.OutcomeUnknownError):
+                    member.commit()
+                assert take(successor, 10) == list(range(10))
+            wait_for("the member knows of its loss", lambda: not member.shards())
+            with pytest.raises(braid.FencedError):
+                member.commit()
+
+
+def test_a_commit_covers_the_batches_that_were_returned_during_the_previous_one(cluster, new_stream):
+    stream = new_stream(1)
+    write(stream, range(20))
+
+    async def consume():
+        async with braid.AsyncClient(cluster.endpoints) as client:
+            member = await client.stream(stream.name).group("billing", auto_commit=False, max_batch_records=10)
+            assert await member.poll(BOUND_S)
+            in_background = asyncio.create_task(member.commit())
+            while member._current is not None:  # until that commit has chosen its batches
+                await asyncio.sleep(0)
+            last = await member.poll(BOUND_S)
+            assert await member.poll(0) is None
+            await in_background
+            await member.commit()
+            return last
+
+    last = asyncio.run(consume())
+    assert committed(stream) == last.records[-1].sequence_number

@@ -71,7 +71,7 @@ class AsyncGroupConsumer(Consumer):
         self._ended: dict[str, Lease] = {}
         # The lease under which the last selected batch was read.
         self._current_lease: Lease | None = None
-        # Without `auto_commit`: the leases, even lost ones, that the next `commit()` is for.
+        # The leases, even lost ones, that the next `commit()` is for, besides that of the current batch.
         self._uncommitted: set[Lease] = set()
         self._rebalancing = Rebalancing(options.on_assign, options.on_revoke)
         self._last_heard = -math.inf
@@ -133,15 +133,17 @@ class AsyncGroupConsumer(Consumer):
             if not self._has_left:
                 await self._exchange(timeout)
             if batch is None:
-                self._uncommitted -= wanted.keys()
+                # A concurrent poll may have returned more.
+                self._uncommitted -= {lease for lease, mark in wanted.items() if lease.returned == mark}
         if any(lease.release_wanted for lease in wanted):
             self._urgent.set()
         if lost := sorted(lease.shard_id for lease, mark in wanted.items() if lease.committed < mark):
             raise self._fenced(", ".join(lost))
 
     def _marks_of_all(self) -> dict[Lease, Mark]:
-        current = self._current_lease if self._finish_claimed() else None
-        return {lease: lease.returned for lease in (*self._uncommitted, current) if lease is not None}
+        if self._finish_claimed() and self._current_lease is not None:
+            self._uncommitted.add(self._current_lease)  # if this commit fails, the next one is for it, too
+        return {lease: lease.returned for lease in self._uncommitted}
 
     def _mark_of(self, batch: Batch) -> dict[Lease, Mark]:
         if not self._options.auto_commit or (self._current is not None and self._current.batch == batch):
