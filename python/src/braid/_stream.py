@@ -140,7 +140,8 @@ class AsyncStream:
         Args:
             start: "earliest", "latest", a datetime, a timedelta for that long ago, or a reader's `checkpoint()`.
                 A time in the future acts as "latest".
-            name: The reader's name in the lag metrics. Readers with the same name share a read rate.
+            name: The reader's name in the lag metrics of nodes since version 0.3.0. Readers with the same name share a
+                read rate.
             max_batch_records: The most records in a batch.
         """
         check_count("max_batch_records", max_batch_records, 1, _BATCH_RECORDS_MAX)
