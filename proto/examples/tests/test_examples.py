@@ -98,6 +98,19 @@ def test_lost_responses_neither_lose_nor_repeat_records(examples, node, new_stre
     assert "retrying" in consumer.errors()
 
 
+def test_a_consumer_outlasts_more_cut_subscriptions_than_it_has_attempts(examples, node, new_stream):
+    stream = new_stream(node, 1)
+    sent = list(records(range(110)))
+    with contextlib.closing(Proxy(node.ports[0])) as proxy, stream.producer() as producer:
+        consumer = examples.consumer(proxy.endpoint, stream)
+        for count, record in enumerate(sent, 1):
+            with proxy.losing():  # cuts the connection at its end
+                producer.put(*record)
+                consumer.wait_for_position(count)
+        assert_once_and_in_order(consumer.stop_after(len(sent)), sent)
+    assert consumer.errors().count("retrying") > 100
+
+
 def test_a_fenced_producer_does_not_retry(examples, node, new_stream):
     stream = new_stream(node)
     fenced = examples.producer(node.endpoints[0], stream)

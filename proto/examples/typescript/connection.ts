@@ -56,11 +56,14 @@ export class RetryableError extends Error {
   }
 }
 
-/** Repeats `attempt` while its error is retryable, even if the outcome is unknown. So `attempt` must be idempotent. */
-export async function retry<Result>(attempt: () => Promise<Result>): Promise<Result> {
+/**
+ * Repeats `attempt` while its error is retryable, even if the outcome is unknown. So `attempt` must be idempotent.
+ * A long attempt calls `onProgress`, so that earlier failures no longer count.
+ */
+export async function retry<Result>(attempt: (onProgress: () => void) => Promise<Result>): Promise<Result> {
   for (let attempts = 1; ; attempts++) {
     try {
-      return await attempt();
+      return await attempt(() => (attempts = 1));
     } catch (error) {
       const waitMs = retryAfterMs(error as Error);
       if (waitMs === undefined || attempts === ATTEMPTS_MAX) throw error;

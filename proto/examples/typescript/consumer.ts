@@ -57,10 +57,10 @@ async function listShards(): Promise<v1.Shard[]> {
 
 async function readShard(shard: v1.Shard): Promise<void> {
   const position = (positions[shard.shardId] ??= { sequenceNumber: "", nextOffset: 0, finished: false });
-  while (!position.finished) await retry(() => subscribe(shard, position));
+  while (!position.finished) await retry((onProgress) => subscribe(shard, position, onProgress));
 }
 
-async function subscribe(shard: v1.Shard, position: Position): Promise<void> {
+async function subscribe(shard: v1.Shard, position: Position, onProgress: () => void): Promise<void> {
   const request = v1.SubscribeToShardRequest.create({
     streamName,
     shardId: shard.shardId,
@@ -69,6 +69,7 @@ async function subscribe(shard: v1.Shard, position: Position): Promise<void> {
   });
   for await (const event of node.subscribeToShard(request, { deadline: Date.now() + SUBSCRIPTION_TIMEOUT_MS })) {
     await handle(shard.shardId, position, event as v1.SubscribeToShardEvent);
+    onProgress();
   }
 }
 

@@ -74,9 +74,14 @@ func (err *RetryableError) Error() string { return err.Message }
 // Retry repeats attempt while its error is retryable, even if the outcome is unknown. So attempt must be idempotent.
 // Each attempt has the whole timeout.
 func Retry(timeout time.Duration, attempt func(context.Context) error) error {
+	return RetryWithProgress(timeout, func(ctx context.Context, _ func()) error { return attempt(ctx) })
+}
+
+// RetryWithProgress is Retry for a long attempt, which calls onProgress so that earlier failures no longer count.
+func RetryWithProgress(timeout time.Duration, attempt func(ctx context.Context, onProgress func()) error) error {
 	for attempts := 1; ; attempts++ {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
-		err := attempt(ctx)
+		err := attempt(ctx, func() { attempts = 1 })
 		cancel()
 		if err == nil {
 			return nil

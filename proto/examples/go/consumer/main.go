@@ -111,14 +111,16 @@ func (c consumer) finishParents(shard *v1.Shard, listed map[string]*v1.Shard) (b
 
 func (c consumer) readShard(shard *v1.Shard) {
 	for !c.positions.get(shard.ShardId).Finished {
-		err := connection.Retry(subscriptionTimeout, func(ctx context.Context) error { return c.subscribe(ctx, shard) })
+		err := connection.RetryWithProgress(subscriptionTimeout, func(ctx context.Context, onProgress func()) error {
+			return c.subscribe(ctx, shard, onProgress)
+		})
 		if err != nil {
 			log.Fatal(err)
 		}
 	}
 }
 
-func (c consumer) subscribe(ctx context.Context, shard *v1.Shard) error {
+func (c consumer) subscribe(ctx context.Context, shard *v1.Shard, onProgress func()) error {
 	events, err := c.node.SubscribeToShard(ctx, &v1.SubscribeToShardRequest{
 		StreamName:       c.stream,
 		ShardId:          shard.ShardId,
@@ -139,6 +141,7 @@ func (c consumer) subscribe(ctx context.Context, shard *v1.Shard) error {
 		if err := c.handle(shard.ShardId, event); err != nil {
 			return err
 		}
+		onProgress()
 	}
 }
 
