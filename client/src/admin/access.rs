@@ -62,7 +62,7 @@ pub struct Quota {
     pub streams: Option<u32>,
     /// Open shards of all its streams together.
     pub shards: Option<u32>,
-    /// Bytes of records in all its streams. Beyond them, its writes are refused.
+    /// Bytes in all its streams and the device store. Beyond them, its writes are refused.
     pub stored_bytes: Option<u64>,
 }
 

@@ -192,6 +192,11 @@ impl DeviceStore {
 }
 
 impl Partition {
+    /// The size of an account's rows.
+    pub fn bytes_of(&self, account: &str) -> u64 {
+        self.bytes.get(account).copied().unwrap_or_default()
+    }
+
     fn add(&mut self, log_index: u64, key: &RowKey, row: &Row) {
         if self.rows == 0 || planted(Bug::StoreTrimmedEarly) {
             self.floor = log_index;

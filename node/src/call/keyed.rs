@@ -37,6 +37,10 @@ pub enum SlotCall {
         scan: Box<Scan>,
         page: Page,
     },
+    /// What an account has in the device store. From feature level 18 on.
+    StoreBytes {
+        account: String,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,6 +53,7 @@ pub enum SlotReply {
     ConsumerGroups(Vec<Described>),
     Tables(TableReply),
     Page(Result<Page, TableError>),
+    StoreBytes(u64),
 }
 
 /// One group's keyed state, for operators.

@@ -186,7 +186,7 @@ impl Service {
         let shard_mover = ShardMover::new(cluster.clone(), loads.clone(), throttle, reads.clone(), stats.clone());
         let tiering = Arc::new(TieredStorage::new(cluster.clone(), retention.clone(), space.clone(), bucket));
         let prober = Prober::new(config, cluster.clone(), status.clone(), checks, readers.clone(), tiering.clone(), space, reads.clone(), consumer_groups.clone());
-        let storage_meter = StorageMeter::new(cluster.clone(), stats.clone());
+        let storage_meter = StorageMeter::new(cluster.clone(), stats.clone(), tables.clone());
         let admin = Admin::new(config, cluster.clone(), status.clone(), loads.clone(), tiering.clone(), dialer, memory.clone());
 
         Service(Arc::new(Parts {

@@ -61,6 +61,7 @@ impl Service {
             SlotCall::FillPage { slots, scan, page } => {
                 self.tables.fill_page(group, &slots, &scan, &page).await.map(SlotReply::Page)
             }
+            SlotCall::StoreBytes { account } => Ok(tables::store_bytes(group, &account)),
         }
     }
 }

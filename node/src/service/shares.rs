@@ -76,7 +76,7 @@ impl SharedLimit {
             SharedLimit::ConsumerGroups => ("consumer_groups", "consumer groups"),
             SharedLimit::CommitMetadata => ("commit_metadata", "bytes of commit metadata"),
             SharedLimit::Tables => ("tables", "tables"),
-            SharedLimit::TableBytes => ("table_bytes", "bytes of lease tables"),
+            SharedLimit::TableBytes => ("table_bytes", "bytes of tables"),
             SharedLimit::Producers => ("producers", "entries of idempotent producers"),
             SharedLimit::Subscriptions => ("subscriptions", "subscriptions"),
         }

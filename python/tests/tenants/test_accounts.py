@@ -140,6 +140,21 @@ def test_a_full_accounts_delivery_gets_past_a_bad_record(node, start_worker):
         wait_for("the bad record is in the error stream", lambda: errors.to_arrow().num_rows, bound_s=40)
 
 
+def test_the_device_store_counts_and_takes_no_more_from_a_full_account(node):
+    account, store = node.first, {"TableName": "braid-devices/store"}
+    account.create_stream("events")
+    node.operator.cli("access", "quota", FIRST, "--stored=64KiB")
+    dynamodb, large = account.aws("dynamodb"), {"p": {"S": "pump"}, "n": {"S": "large"}}
+    dynamodb.put_item(**store, Item={**large, "data": {"B": bytes(100 * KIB)}})
+    wait_until_full(account)
+
+    with pytest.raises(botocore.exceptions.ClientError, match="has reached its quota on stored bytes"):
+        dynamodb.put_item(**store, Item={**large, "n": {"S": "more"}})
+    node.second.aws("dynamodb").put_item(**store, Item=large)
+    dynamodb.delete_item(**store, Key=large)
+    wait_until_open(account)
+
+
 def test_a_full_account_cannot_write_to_an_error_stream_itself(full):
     full.deliver("events")
     assert FULL in str(refusal(put, full, "events.lake.errors"))

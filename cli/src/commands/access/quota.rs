@@ -28,7 +28,7 @@ pub struct Args {
     /// The most open shards of all streams together, or none for no limit
     #[arg(long, value_name = "NUMBER", value_parser = parse_count, requires = "account")]
     shards: Option<Most<u32>>,
-    /// The most bytes of records in all streams together, or none for no limit
+    /// The most bytes in all streams and the device store, or none for no limit
     #[arg(long, value_name = "SIZE", value_parser = parse_size, requires = "account")]
     stored: Option<Most<u64>>,
 }

@@ -45,7 +45,7 @@ pub fn text<'a>(item: &'a Item, attribute: &str) -> Option<&'a str> {
 }
 
 /// Whether the item belongs to the registry, as opposed to what devices store.
-pub(super) fn is_registry(item: &Item) -> bool {
+pub fn is_registry(item: &Item) -> bool {
     text(item, KIND).is_some_and(|kind| REGISTRY.contains(&kind))
 }
 

@@ -1,10 +1,12 @@
-//! Quotas on stored bytes: the catalog's leader adds up what each such account's shards hold, and marks those that are full.
+//! Quotas on stored bytes: the catalog's leader adds up what each such account has in streams and the device store, and marks
+//! those that are full.
 //!
 //! Invariant: an account stays full until all its shards' leaders have reported that it is not. A missing report does not mean an
 //! empty shard.
 //!
 //! Not here: refusing the writes of a full account (`write/`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +14,17 @@ use braid_env::time::{self, Instant};
 use braid_stream::catalog::{StorageQuota, StorageQuotaChange, StreamStatus};
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::name::StreamName;
+use braid_stream::slot::SlotSet;
+use braid_stream::{GroupId, Level};
 use futures_util::{StreamExt, stream};
 
 use crate::call::{Call, Error};
 use crate::service::cluster::Cluster;
 use crate::service::stats::ShardStats;
+use crate::service::tables::Tables;
 
-/// How long the leaders of one stream's shards may take to report.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a leader may take to report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One account's silent Raft group must not hold up the others' marks for long.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,19 +36,20 @@ const AT_ONCE: usize = 8;
 pub struct StorageMeter {
     cluster: Arc<Cluster>,
     stats: Arc<ShardStats>,
+    tables: Arc<Tables>,
 }
 
-/// About how much an account's streams hold.
+/// About how much an account stores.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredBytes {
     pub bytes: u64,
-    /// Whether every shard's leader has reported.
+    /// Whether every leader has reported.
     pub is_complete: bool,
 }
 
 impl StorageMeter {
-    pub fn new(cluster: Arc<Cluster>, stats: Arc<ShardStats>) -> StorageMeter {
-        StorageMeter { cluster, stats }
+    pub fn new(cluster: Arc<Cluster>, stats: Arc<ShardStats>, tables: Arc<Tables>) -> StorageMeter {
+        StorageMeter { cluster, stats, tables }
     }
 
     /// As the catalog's leader: marks the accounts that have reached their quotas, and those that have room again.
@@ -71,7 +77,7 @@ impl StorageMeter {
         }
     }
 
-    /// Asks the leaders of all of the account's shards, for at most `timeout`.
+    /// Asks the leaders of the account's shards and of the device store, for at most `timeout`.
     pub async fn measure(&self, account: &str, timeout: Duration) -> StoredBytes {
         let until = Instant::now() + timeout;
         let names: Vec<StreamName> = self.cluster.in_catalog(|catalog| {
@@ -79,7 +85,14 @@ impl StorageMeter {
             let serving = own.filter(|stream| matches!(stream.status, StreamStatus::Active | StreamStatus::Updating));
             serving.map(|stream| stream.name.clone()).collect()
         });
-        let mut reports = stream::iter(names).map(|name| self.measure_stream(name, until)).buffered(AT_ONCE);
+        // Below this level, leaders don't know the question.
+        let homes = self.cluster.in_catalog(|catalog| {
+            if catalog.level() < Level::TENANTS { BTreeMap::new() } else { catalog.homes(&SlotSet::all()) }
+        });
+        let of_streams = stream::iter(names).map(|name| self.measure_stream(name, until)).buffered(AT_ONCE);
+        let of_store =
+            stream::iter(homes.into_keys()).map(|home| self.measure_store(home, account, until)).buffered(AT_ONCE);
+        let mut reports = of_streams.chain(of_store);
         let mut total = StoredBytes { bytes: 0, is_complete: true };
         while let Some(report) = reports.next().await {
             total.bytes += report.bytes;
@@ -88,8 +101,14 @@ impl StorageMeter {
         total
     }
 
+    async fn measure_store(&self, home: GroupId, account: &str, until: Instant) -> StoredBytes {
+        let call = Call::of_node(until.min(Instant::now() + REPORT_TIMEOUT));
+        let bytes = self.tables.store_bytes_in(&call, home, account).await;
+        StoredBytes { is_complete: bytes.is_ok(), bytes: bytes.unwrap_or_default() }
+    }
+
     async fn measure_stream(&self, name: StreamName, until: Instant) -> StoredBytes {
-        let call = Call::of_node(until.min(Instant::now() + STREAM_TIMEOUT));
+        let call = Call::of_node(until.min(Instant::now() + REPORT_TIMEOUT));
         match time::timeout_at(until, self.stats.contents(&call, &name, None)).await {
             Ok(Ok(contents)) => StoredBytes {
                 bytes: contents.shards.iter().map(|shard| shard.bytes).sum(),

@@ -4,13 +4,14 @@
 //! this node has led the group, and the group has served their slots, both before and after.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use braid_stream::device_store::{self, ItemsError, Page, Partition, Rows, RowsError, StoreWrite};
 use braid_stream::ids::GroupId;
 use braid_stream::migration::MigrationId;
 use braid_stream::slot::{Slot, SlotSet, StateKind};
-use braid_stream::tables::{Item, Scan, TableAnswer, TableError, What, Write};
+use braid_stream::tables::{Item, Scan, TableAnswer, TableError, What, Write, Written, account, item_bytes};
 use braid_stream::{Applied, Group, GroupCommand};
 use futures_util::FutureExt;
 
@@ -25,6 +26,17 @@ use crate::service::homes::{elsewhere, tenure};
 /// Makes a partition's writers take turns. Otherwise all but one would conflict, after a commit each.
 #[derive(Default)]
 pub struct PartitionLocks(Mutex<BTreeMap<Slot, Arc<tokio::sync::Mutex<()>>>>);
+
+/// Runs on a group's leader: what an account has in its part of the device store.
+pub fn store_bytes(group: &GroupHandle, account: &str) -> SlotReply {
+    let sum = |state: &Group| state.device_store().partitions().map(|(_, partition)| partition.bytes_of(account)).sum();
+    SlotReply::StoreBytes(group.state(sum))
+}
+
+fn grows(written: &[Written]) -> bool {
+    let size = |item: &Option<Item>| item.as_ref().map_or(0, item_bytes);
+    written.iter().any(|Written { before, after }| size(after) > size(before))
+}
 
 impl Tables {
     /// A query, or a scan of all partitions in the order of their slots.
@@ -108,13 +120,29 @@ impl Tables {
         if adds && let Some(why) = self.space.full() {
             return Err(Error::disk_full(why));
         }
+        let owner = account(&writes[0].table);
+        let is_full =
+            self.cluster.in_catalog(|catalog| catalog.storage_quotas().get(owner).is_some_and(|quota| quota.is_full));
         self.write_rows(group, slot, |rows, partition| {
             Ok(match split(rows.transact(partition, writes, token, self.cluster.now_ms() / 1_000))? {
+                Ok((_, written)) if is_full && grows(&written) => {
+                    (None, Err(TableError::Full(format!("account {owner} has reached its quota on stored bytes"))))
+                }
                 Ok((write, written)) => (write, Ok(TableResult::Written(written))),
                 Err(refused) => (None, Err(refused)),
             })
         })
         .await
+    }
+
+    /// What an account has in the device store, in the slots of one home.
+    pub async fn store_bytes_in(&self, call: &Call, home: GroupId, account: &str) -> Result<u64, Error> {
+        let request = SlotCall::StoreBytes { account: account.into() };
+        let measure = |group| ready(Ok(store_bytes(&group, account))).boxed();
+        match self.homes.ask_home(call, home, &request, &measure).await? {
+            SlotReply::StoreBytes(bytes) => Ok(bytes),
+            _ => Err(wrong_reply(home)),
+        }
     }
 
     /// As a group's leader: deletes expired rows, and compacts the partitions that keep too much of the log.

@@ -29,6 +29,7 @@ use crate::maintenance::space::DiskSpace;
 use crate::remote::ask_tables;
 use crate::replication::GroupHandle;
 use device_store::PartitionLocks;
+pub use device_store::store_bytes;
 
 /// Like `?`, for the inner result of a [`TableReply`].
 macro_rules! or_refuse {

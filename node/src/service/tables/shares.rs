@@ -1,11 +1,11 @@
 //! The accounts' shares of a Raft group's tables.
 //!
-//! A budget's own rule gives each account half, so two of them could leave nothing for a third. Only new tables and new leases are
+//! A budget's own rule gives each account half, so two of them could leave nothing for a third. Only new tables and new items are
 //! checked here: a lease must always be renewed.
 
 use braid_stream::Group;
 use braid_stream::limits::{TABLES_BYTES_MAX, TABLES_MAX};
-use braid_stream::tables::{Budget, BudgetUsage, TableCommand, TableError, TableRead, What, Write, account};
+use braid_stream::tables::{Budget, BudgetUsage, TableCommand, TableError, TableRead, What, Write, account, devices};
 
 use super::Tables;
 use crate::replication::GroupHandle;
@@ -40,7 +40,9 @@ fn check_new_table(group: &Group, table: &str) -> Result<(), TableError> {
 
 fn check_write(group: &Group, Write { table, what, .. }: &Write) -> Result<(), TableError> {
     let (What::Put(item) | What::Update(item, _)) = what else { return Ok(()) };
-    if Budget::of_table(table, group.level()) != Budget::Leases || group.tables().has_item(table, item) {
+    // The registry has a reserve, so that devices can't lock their operators out.
+    let is_registry = devices::is_table(table) && devices::is_registry(item);
+    if is_registry || group.tables().has_item(table, item) {
         return Ok(());
     }
     check(group, table, (SharedLimit::TableBytes, TABLES_BYTES_MAX), |usage| usage.bytes)
