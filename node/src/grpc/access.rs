@@ -9,7 +9,6 @@ use braid_stream::catalog::{Role, RoleDefinition, Trust, UserId};
 use braid_stream::limits::{SUBJECT_BYTES_PER_S, SUBJECT_RECORDS_PER_S};
 
 use crate::call::{Call, Error};
-use crate::config::is_account;
 use crate::service::Service;
 
 /// With the longest policies, and beside all roles, they fit into one message.
@@ -102,11 +101,9 @@ fn user_id(service: &Service, call: &Call, account: String, name: String) -> Res
     if account.is_empty() {
         return Ok(UserId { account: own_account(service, call).into(), name });
     }
-    if is_account(&account) {
-        Ok(UserId { account, name })
-    } else {
-        Err(Error::invalid("account", "it has twelve digits"))
-    }
+    // Only an account has a namespace.
+    service.streams.namespace_of(&account, "")?;
+    Ok(UserId { account, name })
 }
 
 fn own_account<'a>(service: &'a Service, call: &'a Call) -> &'a str {
