@@ -49,7 +49,7 @@ type Unread = (Grpc<Channel>, Response<Streaming<v1::GetRecordsResponse>>);
 async fn read_nothing(cluster: &TestCluster, iterator: &str) -> Result<Unread, Status> {
     let mut greedy = Grpc::new(channel(&cluster.configs[0].client_advertise));
     greedy.ready().await.unwrap();
-    let request = v1::GetRecordsRequest { shard_iterator: iterator.into(), ..Default::default() };
+    let request = v1::GetRecordsRequest { shard_iterator: iterator.into(), max_bytes: 10 << 20, ..Default::default() };
     let path = PathAndQuery::from_static("/braid.v1.Braid/GetRecords");
     // One message is a stream, too, and its reader decides when it arrives.
     let answer = greedy.server_streaming(Request::new(request), path, tonic_prost::ProstCodec::default()).await?;

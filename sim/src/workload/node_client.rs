@@ -13,6 +13,7 @@ use braid_env::time;
 use braid_proto::google_rpc;
 use braid_proto::v1::braid_client::BraidClient;
 use braid_proto::v1::{self, ErrorDetail, ErrorReason as Reason};
+use braid_stream::limits::GET_BYTES_MAX;
 use braid_stream::{HashKey, IteratorKind, SequenceNumber};
 use braid_transport::{Channel, ChannelOptions};
 use bytes::Bytes;
@@ -229,7 +230,12 @@ impl NodeClient {
         limit: u32,
     ) -> Result<(Arc<Page>, Option<String>), Failed> {
         let op = self.invoke(node, Call::Records { iterator, limit });
-        let request = v1::GetRecordsRequest { shard_iterator: token.to_owned(), limit, ..Default::default() };
+        let request = v1::GetRecordsRequest {
+            shard_iterator: token.to_owned(),
+            limit,
+            max_bytes: GET_BYTES_MAX,
+            ..Default::default()
+        };
         let get = |mut node: BraidClient<Channel>, request| async move { node.get_records(request).await };
         let (returned, result) = match self.ask(node, request, get).await {
             Ok(answer) => {
