@@ -124,6 +124,40 @@ client.close()
 in_child(lambda: put(braid.Client(sys.argv[1]).stream(stream.name), "3"))
 """
     assert run(cluster, stream, program).count("forked while a Braid client was connected") == 2
+
+
+FORK_AFTER_CLOSE = """
+def use():
+    with braid.Client(sys.argv[1]) as client:
+        client.streams()
+
+def use_and_fork():
+    use()
+    if os.fork() == 0:
+        signal.alarm(30)
+        try:
+            use()
+            print("works", flush=True)
+        except RuntimeError as error:
+            print(error, flush=True)
+        os._exit(0)
+    assert os.wait()[1] == 0
+"""
+
+
+def test_a_fork_right_after_close_waits_for_grpcs_threads(cluster, stream):
+    program = FORK_AFTER_CLOSE + "for _ in range(40): use_and_fork()"
+    assert run(cluster, stream, program) == "works\n" * 40
+
+
+def test_a_fork_beside_another_librarys_channel_names_the_cause(cluster, stream):
+    program = """
+import grpc
+channel = grpc.insecure_channel(sys.argv[1].split(",")[0])
+grpc.channel_ready_future(channel).result()
+use_and_fork()
+"""
+    assert "gRPC's threads still ran" in run(cluster, stream, FORK_AFTER_CLOSE + program)
     assert stored(stream) == [1, 2, 3]
 
 
