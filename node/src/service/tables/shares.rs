@@ -3,6 +3,8 @@
 //! A budget's own rule gives each account half, so two of them could leave nothing for a third. Only new tables and new items are
 //! checked here: a lease must always be renewed.
 
+use std::collections::BTreeSet;
+
 use braid_stream::Group;
 use braid_stream::limits::{TABLES_BYTES_MAX, TABLES_MAX};
 use braid_stream::tables::{Budget, BudgetUsage, TableCommand, TableError, TableRead, What, Write, account, devices};
@@ -24,7 +26,7 @@ impl Tables {
                 group.state(|state| check_new_table(state, table)).map(|()| Some(turn))
             }
             TableCommand::Write(writes) | TableCommand::WriteOnce { writes, .. } => {
-                group.state(|state| writes.iter().try_for_each(|write| check_write(state, write))).map(|()| None)
+                group.state(|state| check_writes(state, writes)).map(|()| None)
             }
             _ => Ok(None),
         }
@@ -38,14 +40,20 @@ fn check_new_table(group: &Group, table: &str) -> Result<(), TableError> {
     check(group, table, (SharedLimit::Tables, TABLES_MAX), |usage| usage.tables)
 }
 
-fn check_write(group: &Group, Write { table, what, .. }: &Write) -> Result<(), TableError> {
-    let (What::Put(item) | What::Update(item, _)) = what else { return Ok(()) };
+fn check_writes(group: &Group, writes: &[Write]) -> Result<(), TableError> {
+    let growing: BTreeSet<_> =
+        writes.iter().filter(|write| adds_item(group, write)).map(|write| &write.table).collect();
+    for table in growing {
+        check(group, table, (SharedLimit::TableBytes, TABLES_BYTES_MAX), |usage| usage.bytes)?;
+    }
+    Ok(())
+}
+
+fn adds_item(group: &Group, Write { table, what, .. }: &Write) -> bool {
+    let (What::Put(item) | What::Update(item, _)) = what else { return false };
     // The registry has a reserve, so that devices can't lock their operators out.
     let is_registry = devices::is_table(table) && devices::is_registry(item);
-    if is_registry || group.tables().has_item(table, item) {
-        return Ok(());
-    }
-    check(group, table, (SharedLimit::TableBytes, TABLES_BYTES_MAX), |usage| usage.bytes)
+    !is_registry && !group.tables().has_item(table, item)
 }
 
 fn check(
