@@ -124,6 +124,7 @@ client.close()
 in_child(lambda: put(braid.Client(sys.argv[1]).stream(stream.name), "3"))
 """
     assert run(cluster, stream, program).count("forked while a Braid client was connected") == 2
+    assert stored(stream) == [1, 2, 3]
 
 
 FORK_AFTER_CLOSE = """
@@ -158,7 +159,6 @@ grpc.channel_ready_future(channel).result()
 use_and_fork()
 """
     assert "gRPC's threads still ran" in run(cluster, stream, FORK_AFTER_CLOSE + program)
-    assert stored(stream) == [1, 2, 3]
 
 
 def test_the_blocking_client_works_in_a_running_event_loop(stream):
