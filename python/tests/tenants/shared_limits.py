@@ -65,20 +65,24 @@ class Holder:
     def __init__(self, account):
         self.account = account
         self.held = []
+        self.returned = set()
 
     def prepare(self, count):
         """Creates what the first `count` pieces need."""
 
     def add(self, count=1):
-        """Tries to add this many pieces at once. Returns the errors."""
-        held = set(self.held)
-        numbers = list(itertools.islice((number for number in itertools.count() if number not in held), count))
+        """Tries to add this many pieces at once, first those that it has given back. Returns the errors."""
+        known = self.returned.union(self.held)
+        new = (number for number in itertools.count() if number not in known)
+        numbers = list(itertools.islice(itertools.chain(self.returned.difference(self.held), new), count))
         errors = at_once(lambda number: refusal(self.take, number), numbers)
         self.held += [number for number, error in zip(numbers, errors) if error is None]
         return [error for error in errors if error is not None]
 
     def remove(self):
-        self.give_back(self.held.pop())
+        number = self.held.pop()
+        self.returned.add(number)
+        self.give_back(number)
 
     def refusal_text(self):
         return f"{self.unit}, and its share is"
