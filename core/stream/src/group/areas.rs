@@ -119,3 +119,62 @@ fn below(range: HashRange) -> Option<HashRange> {
 fn above(range: HashRange) -> Option<HashRange> {
     HashRange::new(HashKey(range.end().0.checked_add(1)?), HashKey::MAX).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::ids::Offset;
+    use crate::producer::Receipt;
+
+    fn range(start: u128, end: u128) -> HashRange {
+        HashRange::new(HashKey(start), HashKey(end)).unwrap()
+    }
+
+    fn ranges() -> impl Strategy<Value = HashRange> {
+        (0..12u128, 0..4u128).prop_map(|(start, more)| range(start, start + more))
+    }
+
+    fn keys_in(ranges: &[HashRange]) -> BTreeSet<u128> {
+        ranges.iter().flat_map(|range| range.start().0..=range.end().0).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn keys_are_a_set_with_the_fewest_ranges(given in vec(ranges(), 0..5), asked in ranges()) {
+            let mut keys = Keys::from_iter(given.clone());
+            prop_assert!(keys.ranges().is_sorted_by(|lower, upper| lower.end().0 + 1 < upper.start().0));
+            let common = &keys_in(&given) & &keys_in(&[asked]);
+            let hull = common.first().zip(common.last()).map(|(first, last)| range(*first, *last));
+            prop_assert_eq!(keys.hull(asked), hull);
+            prop_assert_eq!(&keys_in(keys.take(asked).ranges()), &common);
+            prop_assert_eq!(keys_in(keys.ranges()), &keys_in(&given) - &common);
+        }
+    }
+
+    #[test]
+    fn a_receipt_replaces_only_one_with_lower_numbers_and_an_earlier_time() {
+        let newest = Receipt {
+            first: 10,
+            last: 12,
+            range: range(0, 15),
+            digest: 0,
+            shard: 0,
+            created_s: 0,
+            offset: Offset::ZERO,
+            count: 3,
+            time_ms: 100,
+            bookmark: None,
+        };
+        for (last, time_ms, areas_left) in [(9, 99, 1), (10, 99, 2), (9, 100, 2)] {
+            let other = Receipt { first: 1, last, time_ms, ..newest };
+            let mut areas = vec![Area { range: range(0, 3), newest }, Area { range: range(8, 11), newest: other }];
+            coalesce(&mut areas);
+            assert_eq!(areas.len(), areas_left, "{other:?}");
+        }
+    }
+}

@@ -153,6 +153,13 @@ fn a_group_counts_only_the_bytes_that_it_has_appended_itself() {
 }
 
 #[test]
+fn a_groups_own_records_begin_after_those_of_other_homes() {
+    let mut cluster = with_records(3);
+    cluster.move_to(SECOND);
+    assert_eq!([FIRST, SECOND].map(|home| cluster.groups[&home].first_appended(SHARD)), [Offset(0), Offset(3)]);
+}
+
+#[test]
 fn a_shard_moves_twice_a_day_for_a_year() {
     const MOVES: u64 = 2 * 365;
     let mut cluster = with_records(0);

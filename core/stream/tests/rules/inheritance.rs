@@ -294,6 +294,104 @@ fn pieces_survive_repetitions_restarts_and_trims_and_late_ones_leave_nothing() {
     assert_ignored(&mut world.groups[1]);
 }
 
+fn stage(successor: &ShardSpec, epoch: u64, last_ms: u64) -> GroupCommand {
+    let producers = vec![Inherited { producer: producer("p"), epoch: Epoch(epoch), last_ms, areas: Vec::new() }];
+    let successor = Successor { shard: successor.id, created_s: successor.created_s };
+    GroupCommand::Extents(ExtentCommand::StageProducers(StageProducers { successor, revision: None, producers }))
+}
+
+#[test]
+fn a_successor_gets_the_highest_epoch_and_the_latest_time_of_all_pieces() {
+    let mut world = World::new(Level::PROOFS);
+    let child = world.spec(HashRange::FULL, [None; 2]);
+    for (epoch, last_ms) in [(2, 20), (5, 50), (3, 30)] {
+        world.groups[1].apply_next(&stage(&child, epoch, last_ms));
+    }
+    world.open_shard(1, child.clone(), Vec::new());
+    let [known] = &world.groups[1].producers_of(child.id)[..] else { panic!() };
+    assert_eq!((known.epoch, known.last_ms), (Epoch(5), 50));
+}
+
+#[test]
+fn a_dropped_stream_leaves_no_producers_and_no_pieces() {
+    let mut world = World::new(Level::PROOFS);
+    world.write("p", HashRange::FULL);
+    let child = world.spec(HashRange::FULL, [None; 2]);
+    let drop_stream = GroupCommand::DropStream(DropStream { at_ms: 0, stream: STREAM });
+    let (mut staged, mut unstaged) = (world.groups[0].clone(), world.groups[0].clone());
+    for command in [stage(&child, 1, 1), drop_stream.clone(), stage(&child, 1, 1)] {
+        staged.apply_next(&command);
+        unstaged.apply_next(&drop_stream);
+    }
+    assert_eq!(staged.producer_entries(STREAM), 0);
+    assert!(staged == unstaged);
+}
+
+#[test]
+fn a_splits_late_piece_for_a_shard_that_has_left_is_refused() {
+    let mut world = World::new(Level::PROOFS);
+    world.begin_move(0, 1);
+    let late = stage(&world.open[0].0, 1, 1);
+    assert!(matches!(world.groups[0].apply_next(&late), Applied::Extents(Err(_))));
+}
+
+#[test]
+fn level_15_joins_the_copies_of_a_number() {
+    let mut world = World::new(Level::SOURCES);
+    world.write("p", HashRange::FULL);
+    world.scale(4, [0, 0]);
+    world.raise(0, Level::PROOFS);
+    assert_eq!(world.entries(), [2, 0, 0]);
+}
+
+#[test]
+fn a_shards_numbers_go_once_it_has_arrived_elsewhere() {
+    let mut world = World::new(Level::PROOFS);
+    world.scale(2, [0, 0]);
+    for nth in 0..2 {
+        world.write("p", world.open[nth].0.range);
+    }
+    let seal = world.begin_move(0, 2);
+    world.end_move([0, 1], &seal, false);
+    assert_eq!(world.entries(), [3, 2, 0]);
+    world.confirm(0, seal.revision);
+    assert_eq!(world.entries(), [2, 2, 0]);
+}
+
+#[test]
+fn numbers_on_their_way_stay_for_the_longest_retention_of_their_shards() {
+    let mut world = World::new(Level::PROOFS);
+    world.write("p", HashRange::FULL);
+    world.scale(2, [0, 0]);
+    world.forget_closed(0);
+    world.begin_move(0, 2);
+    let longer = SetSettings {
+        stream: STREAM,
+        revision: world.tick(),
+        retention_ms: 3 * RETENTION_MS,
+        limits: Limits::DEFAULT,
+        only_producer: None,
+    };
+    world.groups[0].apply_next(&GroupCommand::SetSettings(longer));
+    world.begin_move(0, 1);
+    assert_eq!([2, 4].map(|times| world.groups[0].has_expired_producers(times * RETENTION_MS)), [false, true]);
+}
+
+#[test]
+fn below_level_15_one_command_forgets_the_numbers_of_several_streams() {
+    let mut world = World::new(Level::SOURCES);
+    world.write("p", HashRange::FULL);
+    let own = world.open[0].0.clone();
+    let other = ShardSpec { id: ShardId { stream: StreamId(2), ..own.id }, ..own.clone() };
+    world.open_shard(0, other.clone(), world.groups[0].producers_of(own.id));
+    for shard in [own.id, other.id] {
+        let seal = SealShard { at_ms: 0, shard, children: vec![shard.index + 1] };
+        world.groups[0].apply_next(&GroupCommand::SealShard(seal));
+    }
+    world.forget_closed(0);
+    assert_eq!([own, other].map(|spec| world.groups[0].producer_entries(spec.id.stream)), [1, 1]);
+}
+
 /// The producer may have started again with lower numbers.
 #[test]
 fn a_shard_that_returns_does_not_get_numbers_back_that_it_has_forgotten() {

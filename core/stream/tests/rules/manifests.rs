@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use braid_stream::command::{DropStream, ShardTrim, Trim};
 use braid_stream::limits::{HOUR_MS, RETENTION_MS_CEILING};
+use braid_stream::tier::loss::{LOSSES_MAX, Loss, LossKind};
 use braid_stream::tier::manifest::{FAN_OUT, Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId, Tier, TierChanged, TierCommand, TierRefused, Watermarks};
 use braid_stream::versioned::DecodeError;
@@ -132,6 +133,7 @@ impl Leader {
     fn assert_whole(&self) {
         let tier = self.group.tier();
         assert_eq!(self.group.check(), []);
+        assert!(!tier.manifests.live.values().any(Vec::is_empty));
         assert!(self.live == self.reachable(tier.rows(STREAM).to_listing()));
         assert_eq!(tier.rows(STREAM).totals().objects, self.live.len() as u64);
         assert_eq!(Group::decode(&self.group.encode()).as_ref(), Ok(&self.group));
@@ -206,6 +208,42 @@ fn rows_move_only_with_their_checksum() {
     assert_eq!(leader.change(forged), Err(TierRefused::Stale));
 }
 
+/// A sweep relies on that when it skips manifests.
+#[test]
+fn a_manifest_has_a_higher_id_than_its_objects() {
+    let mut leader = Leader::new(3);
+    let early = leader.prepare();
+    (0..9).for_each(|nth| leader.upload(FIRST_MS + nth));
+    let manifest = leader.group.tier().evicted_rows(STREAM).next_fold(3).unwrap().describe(early).unwrap();
+    assert_eq!(leader.change(TierCommand::Fold { stream: STREAM, manifest }), Err(TierRefused::Stale));
+}
+
+#[test]
+fn a_salvage_of_all_rows_releases_the_unfolded_manifests_too() {
+    let mut leader = folded(40, 3);
+    leader.expire(2);
+    let rows = leader.group.tier().rows(STREAM);
+    let lost = rows.objects.iter().map(|object| object.id).chain(rows.manifests.iter().map(|manifest| manifest.first));
+    let lost = lost.collect();
+    leader.change(TierCommand::Discard(lost)).unwrap();
+    leader.collect();
+    assert_eq!(leader.group.tier().ids().count(), 0);
+}
+
+#[test]
+fn a_group_accepts_a_bounded_number_of_losses() {
+    let mut leader = folded(9, 3);
+    let last = leader.group.tier().stream(STREAM).last_evicted;
+    let mut accept = |count: usize| {
+        let ids = (0..count as u64).map(|nth| ObjectId(2 * nth + 1));
+        let losses = ids.map(|id| Loss { first: id, last: id, kind: LossKind::Whole }).collect();
+        leader.change(TierCommand::SetLosses { stream: STREAM, first: ObjectId(1), last, losses })
+    };
+    assert_eq!(accept(LOSSES_MAX), Ok(TierChanged::Done));
+    assert_eq!(accept(LOSSES_MAX), Ok(TierChanged::Done));
+    assert_eq!(accept(LOSSES_MAX + 1), Err(TierRefused::TooManyLosses));
+}
+
 #[test]
 fn an_older_state_finds_its_unexpired_objects_after_an_unfold() {
     let mut leader = folded(40, 3);
@@ -250,5 +288,6 @@ proptest! {
         leader.apply(&GroupCommand::DropStream(DropStream { at_ms: 0, stream: STREAM }));
         prop_assert_eq!(leader.collect(), bucket);
         prop_assert_eq!(leader.group.tier().ids().count(), 0);
+        prop_assert!(leader.group.tier().streams.is_empty());
     }
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::Position;
 use crate::tier::TierCommand::{self, *};
+use crate::tier::loss::{Loss, LossKind, Losses};
 use crate::tier::{Object, ObjectId, Tier, TierChanged, TierRefused, Watermarks};
 
 const STREAM: StreamId = StreamId(1);
@@ -95,12 +96,47 @@ fn an_object_stays_until_its_records_are_trimmed_or_deleted() {
 }
 
 #[test]
-fn live_garbage_and_an_eviction_without_an_upload_break_the_rules() {
-    let corruptions: [fn(&mut Tier); 2] =
-        [|tier| tier.garbage = ids([5]), |tier| tier.streams.get_mut(&STREAM).unwrap().evicted = at(3)];
+fn live_garbage_an_eviction_without_an_upload_and_empty_losses_break_the_rules() {
+    let corruptions: [fn(&mut Tier); 3] = [
+        |tier| tier.garbage = ids([5]),
+        |tier| tier.streams.get_mut(&STREAM).unwrap().evicted = at(3),
+        |tier| tier.losses = [(STREAM, Losses::default())].into(),
+    ];
     for corrupt in corruptions {
         let mut group = tiered();
         corrupt(&mut group.tier);
         assert_eq!(group.check(), [Violation::BrokenTier { stream: STREAM }]);
+    }
+}
+
+#[test]
+fn only_the_evicted_records_are_dead() {
+    let horizon = tiered().horizon();
+    assert_eq!([1, 2].map(|end| horizon.is_dead(0, SHARD, Offset(end))), [true, false]);
+}
+
+fn lose(id: u64) -> TierCommand {
+    let id = ObjectId(id);
+    SetLosses { stream: STREAM, first: id, last: id, losses: vec![Loss { first: id, last: id, kind: LossKind::Whole }] }
+}
+
+#[test]
+fn only_the_loss_of_an_evicted_object_is_accepted_and_it_can_be_withdrawn() {
+    let mut group = tiered();
+    let before = group.tier().clone();
+    assert_eq!(change(&mut group, lose(5)), Err(TierRefused::Stale));
+    change(&mut group, lose(4)).unwrap();
+    assert_eq!(group.tier().losses(STREAM).kind_of(ObjectId(4)), Some(LossKind::Whole));
+    change(&mut group, SetLosses { stream: STREAM, first: ObjectId(0), last: ObjectId(4), losses: vec![] }).unwrap();
+    assert_eq!(*group.tier(), before);
+}
+
+#[test]
+fn a_loss_goes_with_its_object_or_with_the_streams_last_one() {
+    for (lost, discarded, streams_with_losses) in [(4, ids([5]), 1), (4, ids([4]), 0), (3, ids([4, 5]), 0)] {
+        let mut group = tiered();
+        change(&mut group, lose(lost)).unwrap();
+        change(&mut group, Discard(discarded)).unwrap();
+        assert_eq!(group.tier().losses.len(), streams_with_losses);
     }
 }
