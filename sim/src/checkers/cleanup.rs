@@ -112,12 +112,14 @@ impl ClusterFacts {
     pub fn check_oldest(&self, group: &Group, index: &dyn RecordIndex) -> Option<Violation> {
         group.stored_shards().find_map(|shard| {
             let oldest = index.scan(group.id(), shard.id, Offset::ZERO, 1).ok()?.pop()?;
+            // A group does not hear of a departed shard's new retention.
+            let retention_ms = self.home(shard.id).unwrap_or(shard).retention_ms;
             let what = if oldest.end() <= group.first_local(shard) {
                 "stays in the record index"
             } else if self.evicts() {
                 // By now, every stream's local retention is 0.
                 "is not evicted"
-            } else if oldest.time_ms + shard.retention_ms < self.due_ms {
+            } else if oldest.time_ms + retention_ms < self.due_ms {
                 "is not trimmed"
             } else {
                 return None;
