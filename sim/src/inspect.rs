@@ -21,7 +21,10 @@ use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 pub use self::aftermath::{drainable, drained, evicted, level, restarted, sealed_extents, trimmed, uploaded};
 pub use self::cleanup::{cleanup, data_groups, removable};
 pub use self::health::{is_complete, look};
-pub use self::objects::{evictions, find_object, has_witnesses, is_tiered, kept_local, oversized, swept, tiered};
+pub use self::objects::{
+    claimant, evictions, find_object, has_witnesses, is_tiered, kept_local, late_uploads, oversized, reverted, swept,
+    tiered, untiered,
+};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::Members;

@@ -10,6 +10,7 @@
 mod aftermath;
 mod objects;
 mod teardown;
+mod tenancy;
 mod verdict;
 
 use std::collections::BTreeMap;

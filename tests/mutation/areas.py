@@ -31,6 +31,7 @@ AREAS: dict[str, Sources] = {
         "core/stream/src/**/tier*.rs": ALL,
         "node/src/read/cold.rs": ALL,
         "node/src/service/controllers/tiering.rs": ALL,
+        "node/src/service/controllers/tiering/*.rs": ALL,
         "node/src/tier/**/*.rs": ALL,
     },
     "shard moves": {

@@ -71,6 +71,16 @@ pub fn add_strangers(bucket: &SimBucket, key: &str) -> Vec<String> {
     keys
 }
 
+/// The claim that another copy of the cluster writes after this one. `braid_node::tier::claim` has the format.
+pub fn next_claim_of_a_copy(claim: &[u8]) -> Bytes {
+    let text = String::from_utf8_lossy(claim);
+    let numbers =
+        Vec::from_iter(text.split_whitespace().map(|field| field.parse::<u64>().expect("a claim has numbers")));
+    let [version, number, nonce, period_ms, _] = numbers[..] else { panic!("{text:?} is no claim") };
+    let fields = format!("{version} {} {} {period_ms}", number + 1, !nonce);
+    format!("{fields} {}\n", crc32fast::hash(fields.as_bytes())).into()
+}
+
 fn any_object(bucket: &SimBucket, rng: &mut Rng) -> Option<(String, Bytes)> {
     let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| is_in_a_group(key)));
     rng.pick(&objects).cloned()

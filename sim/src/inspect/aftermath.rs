@@ -56,7 +56,9 @@ pub async fn drained(world: &World, nodes: &[u64], node: NodeId) -> Vec<Violatio
 pub async fn uploaded(world: &World, nodes: &[u64], backlog_bytes: u64) -> Vec<Violation> {
     let has_backlog = |group: &Group| {
         let mut backlogs = BTreeMap::<StreamId, u64>::new();
-        for shard in group.shards().filter(|shard| shard.retention_ms > HOUR_MS) {
+        // The size of a shard's records in one group is unknown after a move.
+        let unmoved = group.shards().filter(|shard| group.sealed_extents(shard.id).is_empty());
+        for shard in unmoved.filter(|shard| shard.retention_ms > HOUR_MS) {
             let first = group.tier().stream(shard.id.stream).uploaded.of(shard.id.index);
             *backlogs.entry(shard.id.stream).or_default() += shard.estimate_bytes(shard.next.0 - first.0);
         }
@@ -72,11 +74,14 @@ pub async fn uploaded(world: &World, nodes: &[u64], backlog_bytes: u64) -> Vec<V
 
 /// Reports uploaded records that are still in a log after two minutes.
 pub async fn evicted(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    no_local_objects(world, nodes, "uploaded records stay on a disk that runs short").await
+}
+
+pub(super) async fn no_local_objects(world: &World, nodes: &[u64], otherwise: &str) -> Vec<Violation> {
     let keeps_objects = |group: &Group| group.tier().streams.values().any(|tier| !tier.local_objects().is_empty());
     let kept = || {
         let is_done = data_states(world, nodes).is_some_and(|groups| !groups.iter().any(keeps_objects));
-        let violation = || Violation::new(cleanup::NAME, "uploaded records stay on a disk that runs short");
-        Vec::from_iter((!is_done).then(violation))
+        Vec::from_iter((!is_done).then(|| Violation::new(cleanup::NAME, otherwise)))
     };
     carried_out(kept).await
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use braid_node::tier::format::ObjectIndex;
 use braid_node::tier::object_key;
 use braid_stream::limits::HOUR_MS;
-use braid_stream::tier::Object;
 use braid_stream::tier::manifest::Listing;
-use braid_stream::{Catalog, ClusterId, Group, Level, Offset, ShardId};
+use braid_stream::tier::{Object, ObjectId};
+use braid_stream::{Catalog, ClusterId, Group, GroupId, Level, Offset, ShardId};
 
-use super::aftermath::data_states;
+use super::aftermath::{data_states, no_local_objects};
 use super::{carried_out, newest_catalog, running};
 use crate::checkers::{Violation, bucket, cleanup};
 use crate::world::World;
@@ -24,6 +24,36 @@ pub async fn tiered(world: &World, nodes: &[u64]) -> Vec<Violation> {
     let violation =
         || Violation::new(cleanup::NAME, "tiering does not begin, although all nodes share the object store");
     carried_out(|| Vec::from_iter((!is_tiered(world, nodes)).then(violation))).await
+}
+
+/// Reports a cluster that has not ended tiering after two minutes.
+pub async fn untiered(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let violation =
+        || Violation::new(cleanup::NAME, "tiering does not end, although it is off and all records have expired");
+    carried_out(|| Vec::from_iter(is_tiered(world, nodes).then(violation))).await
+}
+
+/// Reports objects that tiering has not given up two minutes after it was turned off, although their records are in the logs.
+pub async fn reverted(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    no_local_objects(world, nodes, "tiering is off, but keeps objects whose records are in the logs").await
+}
+
+/// The cluster's id, if it is tiered and has its claim in the object store.
+pub fn claimant(world: &World, nodes: &[u64]) -> Option<ClusterId> {
+    let has_claim = |cluster: &ClusterId| world.bucket.objects().contains_key(&format!("{cluster}/claim"));
+    cluster_id(world, nodes).filter(|cluster| is_tiered(world, nodes) && has_claim(cluster))
+}
+
+/// For each group that was removed, the key of an upload that may complete only now.
+pub fn late_uploads(world: &World, nodes: &[u64]) -> Vec<String> {
+    let Some((catalog, cluster)) = newest_catalog(&running(world, nodes)).zip(cluster_id(world, nodes)) else {
+        return Vec::new();
+    };
+    catalog.state(|catalog| {
+        let groups = (1..catalog.next_group().0).map(GroupId);
+        let removed = groups.filter(|group| catalog.is_tiered() && catalog.was_removed(*group));
+        removed.map(|group| object_key(cluster, group, ObjectId(1))).collect()
+    })
 }
 
 /// Whether a follower must vouch for each eviction.

@@ -94,11 +94,8 @@ impl Run {
     async fn evict_now(&self, rng: &mut Rng) -> Checked {
         require_none(inspect::kept_local(&self.world, &self.director.alive()))?;
         require_none(inspect::oversized(&self.world, &self.director.alive(), self.plan.topology.segment_bytes))?;
-        // The size of a shard's records in one group is unknown after a move.
-        if !self.plan.features.contains(&Feature::ShardMoves) {
-            let backlog_bytes = BACKLOG_SEGMENTS * self.plan.topology.segment_bytes;
-            require_none(inspect::uploaded(&self.world, &self.director.alive(), backlog_bytes).await)?;
-        }
+        let backlog_bytes = BACKLOG_SEGMENTS * self.plan.topology.segment_bytes;
+        require_none(inspect::uploaded(&self.world, &self.director.alive(), backlog_bytes).await)?;
         // A replica that moves would leave the short disk, and would build a true index.
         let has_fixed_replicas = self.plan.topology.nodes() == 3;
         if has_fixed_replicas && rng.chance(350) {

@@ -7,6 +7,7 @@ use braid_env::time;
 use braid_stream::Level;
 use braid_stream::tier::Object;
 use braid_stream::tier::manifest::Listing;
+use bytes::Bytes;
 
 use super::aftermath::{Checked, require, require_none};
 use super::{LIVENESS, Run};
@@ -43,10 +44,13 @@ impl Run {
         let store = &self.world.bucket;
         let orphan = add_orphan(store, seed);
         let strangers = orphan.as_deref().map(|key| add_strangers(store, key)).unwrap_or_default();
+        // The inspection of the bucket later shows whether they are gone.
+        for key in inspect::late_uploads(&self.world, &self.director.alive()) {
+            store.set(&key, Some(Bytes::from_static(b"late")));
+        }
         self.cycle_power().await?;
         if let Some(orphan) = orphan {
-            let bound = LIVENESS + Duration::from_millis(SWEEP_PERIODS * self.plan.topology.trim_every_ms);
-            require_none(inspect::swept(&self.world, &orphan, bound).await)?;
+            require_none(inspect::swept(&self.world, &orphan, self.sweep_bound()).await)?;
         }
         // A sweep of several steps reaches the highest ids later.
         if self.plan.workload.limits.sweep_ids.is_some() {
@@ -57,6 +61,11 @@ impl Run {
             store.set(&key, None);
         }
         Ok(())
+    }
+
+    /// The time in which a sweep looks at every object.
+    fn sweep_bound(&self) -> Duration {
+        LIVENESS + Duration::from_millis(SWEEP_PERIODS * self.plan.topology.trim_every_ms)
     }
 
     pub(super) async fn count_objects(&self) {
@@ -72,6 +81,10 @@ impl Run {
         let Some((key, content)) = spoil_object(&self.world.bucket, rng.u64()) else { return Ok(()) };
         let object = inspect::find_object(&self.world, &self.director.alive(), &key);
         self.cycle_power().await?;
+        let is_missing = !self.world.bucket.objects().contains_key(&key);
+        if object.is_some() && is_missing && rng.chance(500) {
+            require_none(Vec::from_iter(self.await_finding(&key, self.sweep_bound()).await))?;
+        }
         let loss = workload::Loss { key: key.clone(), object, seed: rng.u64() };
         let before = expected.clone();
         let read = |recorder, answering| async move {
@@ -102,11 +115,14 @@ impl Run {
     /// After a restart, readers get all records that arrived outside the object's time, and no others than `before`.
     async fn accept_loss(&self, object: Object, before: &[Found]) -> Checked {
         self.do_chore(Chore::AcceptLosses).await;
+        self.do_chore(Chore::NoticeRecovery).await;
         self.cycle_power().await?;
         let Some(after) = self.read_all().await else { return Ok(()) };
         let is_kept = |found: &&Found| !found.may_be_in(&object) || after.contains(found);
         let is_right = before.iter().filter(is_kept).eq(&after);
-        require(is_right, bucket::NAME, format!("the accepted loss of object {} has hit other records", object.id.0))
+        require(is_right, bucket::NAME, format!("the accepted loss of object {} has hit other records", object.id.0))?;
+        self.do_chore(Chore::NoticeRecovery).await;
+        Ok(())
     }
 
     /// The nodes start with an empty object store, as if its disk were not mounted. They write nothing there, and count nothing as lost.

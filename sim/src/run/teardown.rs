@@ -42,9 +42,17 @@ impl Run {
         self.await_removals().await
     }
 
-    /// Runs at most one of the trials that spoil something. No record may expire meanwhile.
+    /// Runs at most one of the trials that spoil something. No record may expire before it has compared its reads.
     async fn try_safeguard(&self, rng: &mut Rng) -> Checked {
         let Some(stream) = self.first_stream() else { return Ok(()) };
+        if let Some(cluster) = inspect::claimant(&self.world, &self.director.alive()) {
+            match rng.below(12) {
+                0 | 1 => return self.start_as_copy(cluster, stream, rng).await,
+                2 => return self.purge_former_cluster(cluster).await,
+                3 => return self.turn_tiering_off(cluster, stream).await,
+                _ => {}
+            }
+        }
         let may_begin_tiering = self.has_all_founders() && self.level() >= Level::TIERS;
         match (self.plan.topology.tiered, rng.below(10)) {
             (_, 0 | 1) => self.try_incomplete_indexes(stream).await,
@@ -175,7 +183,7 @@ impl Run {
         inspect::level(&self.world, &self.director.alive())
     }
 
-    fn shortest_retention(&self) -> Duration {
+    pub(super) fn shortest_retention(&self) -> Duration {
         Duration::from_millis(self.plan.topology.retention_floor_ms)
     }
 }

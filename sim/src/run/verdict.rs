@@ -54,6 +54,29 @@ impl Run {
         self.as_client(wait).await.flatten()
     }
 
+    /// Waits until a finding names the lost object `key`, although no client reads it.
+    pub(super) async fn await_finding(&self, key: &str, bound: Duration) -> Option<Violation> {
+        let (world, key) = (self.world.clone(), key.to_owned());
+        let wait = |_, _| async move {
+            let client = connect(&world).await;
+            let until = Instant::now() + bound;
+            loop {
+                let problems = inspect::look(&world, &client).await.problems;
+                if problems.iter().any(|problem| problem.contains(&key)) {
+                    return None;
+                }
+                if Instant::now() >= until {
+                    return Some(Violation::new(
+                        verdict::NAME,
+                        format!("{key} is missing, but the findings are {problems:?}"),
+                    ));
+                }
+                time::sleep(2 * PAUSE).await;
+            }
+        };
+        self.as_client(wait).await.flatten()
+    }
+
     /// Healing corrects no wall clock, no setting and no stored byte.
     fn has_lasting_faults(&self) -> bool {
         use Kind::{GroupLost, LeaderMistimed, OlderCopy, WallBack, WallForward, WrongStart, ZonesAhead};

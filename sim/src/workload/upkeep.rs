@@ -45,8 +45,11 @@ pub enum Chore {
     },
     /// Waits until the operator is told that the object store can't be used, and of no lost object.
     NoticeOutage,
-    /// Waits until the operator is told that uploads work again.
+    /// Waits until the operator is told that uploads work, and of no lost object.
     NoticeRecovery,
+    /// Waits until the operator is told that another copy of the cluster has the objects.
+    NoticeCopy,
+    DisableTiering,
     /// Gives up the unreadable objects of all streams.
     AcceptLosses,
     WithdrawLosses,
@@ -153,6 +156,13 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
                 return Err(format!("the cluster reports {storage:?}").into());
             }
         }
+        Chore::NoticeCopy => {
+            let storage = client.storage().await?;
+            if !storage.group_errors.values().any(|why| why.contains("another cluster")) {
+                return Err(format!("the cluster reports {storage:?}").into());
+            }
+        }
+        Chore::DisableTiering => client.set_tiering(false).await?,
         Chore::Put(stream) => trials::put(&client, stream).await?,
         Chore::Interleave => trials::interleave(&client).await?,
         Chore::MoveShard(stream) => trials::move_shard(&client, stream).await?,

@@ -1,9 +1,11 @@
 //! The part of the effects checker for tiered storage: objects continue their shards, leave the log in order, and stay while they are needed.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
+use braid_stream::tier::loss::{Loss, LossKind};
 use braid_stream::tier::{Object, ObjectId, Tier, TierCommand, Watermarks};
-use braid_stream::{Group, GroupCommand, Offset, Shard, StreamId};
+use braid_stream::{Group, GroupCommand, Level, Offset, Shard, StreamId};
 
 use super::near_misses::refuses;
 use crate::checkers::transitions::GroupStep;
@@ -24,6 +26,10 @@ pub fn check(step: &GroupStep<'_>) -> Result<(), String> {
         TierCommand::Evict { stream, object, ref ends } => {
             refuses(step.before, wrong_evictions(step.before, stream, object, ends).map(GroupCommand::Tier))?;
             refuses(step.after, wrong_expiries(step.after, stream, object, ends).map(GroupCommand::Tier))?;
+            if step.after.level() >= Level::OPERATIONS {
+                refuses(step.after, wrong_losses(stream, object).map(GroupCommand::Tier))?;
+                check_loss(step.after, stream, object)?;
+            }
             check_discard(step.after, stream, object)
         }
         // A backup gets this section by itself.
@@ -87,6 +93,34 @@ fn wrong_expiries(
         wrong.push(TierCommand::Expire { stream, object, ends: ends.clone() });
     }
     wrong.into_iter()
+}
+
+fn set_losses(
+    stream: StreamId,
+    ids: RangeInclusive<ObjectId>,
+    lost: impl IntoIterator<Item = ObjectId>,
+) -> TierCommand {
+    let losses = lost.into_iter().map(|id| Loss { first: id, last: id, kind: LossKind::Whole }).collect();
+    TierCommand::SetLosses { stream, first: *ids.start(), last: *ids.end(), losses }
+}
+
+/// Readers must never skip records that are in a log, nor an object that nobody has examined. `newest` is the last evicted object.
+fn wrong_losses(stream: StreamId, newest: ObjectId) -> impl Iterator<Item = TierCommand> {
+    let local = newest.next();
+    [set_losses(stream, newest..=local, [local]), set_losses(stream, newest..=newest, [ObjectId(newest.0 - 1)])]
+        .into_iter()
+}
+
+/// The acceptance of a loss deletes nothing, and can be taken back.
+fn check_loss(group: &Group, stream: StreamId, object: ObjectId) -> Result<(), String> {
+    let mut copy = group.clone();
+    copy.apply_next(&GroupCommand::Tier(set_losses(stream, object..=object, [object])));
+    let is_accepted = copy.tier().losses(stream).kind_of(object) == Some(LossKind::Whole);
+    copy.apply_next(&GroupCommand::Tier(set_losses(stream, object..=object, [])));
+    if !is_accepted || copy.tier() != group.tier() {
+        return Err(format!("the loss of object {} of stream {stream} can't be accepted and withdrawn", object.0));
+    }
+    Ok(())
 }
 
 /// A revert gives up exactly the local objects, and their records are due for an upload again.
