@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, Error, GroupId, NodeId, ReplicaFault, StreamSettings};
+use braid_client::{Client, Error, GroupId, NodeId, ReplicaFault, StorageStatus, StreamSettings, StreamStorage};
 use braid_env::time::{self, Instant};
 
 use super::liveness::Answering;
@@ -142,26 +142,17 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::AcceptLosses => lost_object::accept(&client).await?,
         Chore::WithdrawLosses => lost_object::withdraw(&client).await?,
         Chore::CountObjects { objects, bytes } => {
-            let streams = client.storage().await?.streams;
-            let counted: u64 = streams.iter().map(|stream| stream.objects).sum();
-            let stored_bytes: u64 = streams.iter().map(|stream| stream.stored_bytes).sum();
-            if counted != *objects || stored_bytes != *bytes {
-                return Err(format!("the cluster reports {streams:?}").into());
-            }
+            let sum =
+                |storage: &StorageStatus, of: fn(&StreamStorage) -> u64| storage.streams.iter().map(of).sum::<u64>();
+            let is_right = |storage: &StorageStatus| {
+                sum(storage, |stream| stream.objects) == *objects
+                    && sum(storage, |stream| stream.stored_bytes) == *bytes
+            };
+            require_storage(&client, is_right).await?;
         }
         Chore::NoticeOutage => lost_object::check_outage(&client).await?,
-        Chore::NoticeRecovery => {
-            let storage = client.storage().await?;
-            if !storage.group_errors.is_empty() || storage.streams.iter().any(|stream| !stream.upload_lag.is_zero()) {
-                return Err(format!("the cluster reports {storage:?}").into());
-            }
-        }
-        Chore::NoticeCopy => {
-            let storage = client.storage().await?;
-            if !storage.group_errors.values().any(|why| why.contains("another cluster")) {
-                return Err(format!("the cluster reports {storage:?}").into());
-            }
-        }
+        Chore::NoticeRecovery => require_storage(&client, is_recovered).await?,
+        Chore::NoticeCopy => require_storage(&client, is_fenced).await?,
         Chore::DisableTiering => client.set_tiering(false).await?,
         Chore::Put(stream) => trials::put(&client, stream).await?,
         Chore::Interleave => trials::interleave(&client).await?,
@@ -173,6 +164,19 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::RecordBackup => trials::record_backup(&client).await?,
     }
     Ok(())
+}
+
+async fn require_storage(client: &Client, is_expected: impl Fn(&StorageStatus) -> bool) -> Result<(), Failure> {
+    let storage = client.storage().await?;
+    if is_expected(&storage) { Ok(()) } else { Err(format!("the cluster reports {storage:?}").into()) }
+}
+
+fn is_recovered(storage: &StorageStatus) -> bool {
+    storage.group_errors.is_empty() && storage.streams.iter().all(|stream| stream.upload_lag.is_zero())
+}
+
+fn is_fenced(storage: &StorageStatus) -> bool {
+    storage.group_errors.values().any(|why| why.contains("another cluster"))
 }
 
 async fn cancel_drains(client: &Client, nodes: &[u64]) -> Result<(), Error> {
