@@ -1,4 +1,4 @@
-//! A cluster without faults or load elects no leaders.
+//! A cluster without faults or load elects no leaders, and once its jobs have finished, its logs stop growing.
 //!
 //! Runs at the end of a run, when every remaining node has served requests. Offering a leadership to a node that can't
 //! take it costs a second of writes each time. Clients notice only calls that take longer.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Violation;
 
 pub const NAME: &str = "rest";
-pub const PROMISE: &str = "once all is well, leaderships stay where they are";
+pub const PROMISE: &str = "once all is well, leaderships stay where they are, and no job keeps proposing";
 
 /// The current term of each group.
 pub type Terms = BTreeMap<u32, u64>;
@@ -22,6 +22,17 @@ pub fn restless(before: &Terms, now: &Terms) -> Vec<Violation> {
         Violation::new(NAME, what)
     })
     .collect()
+}
+
+/// The entries that each group has applied, without the catalog's renewals of its claim.
+pub type Entries = BTreeMap<u32, u64>;
+
+/// Reports the groups whose log has grown.
+pub fn busy(before: &Entries, now: &Entries) -> Vec<Violation> {
+    let grown = now.iter().filter(|(group, entries)| before.get(group) != Some(entries));
+    grown
+        .map(|(group, _)| Violation::new(NAME, format!("group {group} keeps applying entries without a client")))
+        .collect()
 }
 
 #[cfg(test)]

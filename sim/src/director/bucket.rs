@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use braid_env::bucket::folder_of;
 use braid_env::bucket::sim::{Faults, SimBucket};
 use braid_env::time;
 use bytes::Bytes;
@@ -48,13 +49,17 @@ pub fn spoil_object(bucket: &SimBucket, seed: u64) -> Option<(String, Bytes)> {
     Some((key, content))
 }
 
-/// Adds an object that no state lists, as an upload does that completes after it was given up. Its id is just below that of another.
-/// Returns its key.
+/// Adds an object that no state lists, as an upload does that completes after it was given up. Its id is just below that of another,
+/// often of the one that a sweep reaches last. Returns its key.
 pub fn add_orphan(bucket: &SimBucket, seed: u64) -> Option<String> {
-    let (key, content) = any_object(bucket, &mut Rng::of(seed, "orphan"))?;
+    let mut rng = Rng::of(seed, "orphan");
+    let (mut key, content) = any_object(bucket, &mut rng)?;
+    let objects = bucket.objects();
+    if rng.chance(600) {
+        key = objects.keys().rfind(|other| folder_of(other) == folder_of(&key))?.clone();
+    }
     let (folder, name) = key.rsplit_once('/').expect("a key has a folder");
     let id: u64 = name.parse().expect("a name is an id");
-    let objects = bucket.objects();
     let mut earlier = (1..id).rev().map(|id| format!("{folder}/{id:0width$}", width = name.len()));
     let orphan = earlier.find(|key| !objects.contains_key(key))?;
     bucket.set(&orphan, Some(content));

@@ -15,6 +15,9 @@ use crate::fault::{Effect, Fault, Left};
 /// The minimum size of a batch in a log, in bytes.
 const FRAME: u64 = 64;
 
+/// The size of a segment's header, in bytes.
+const SEGMENT_HEADER: u64 = 4_096;
+
 /// Where nodes keep their replicas. Each has a directory named after its group's number.
 const GROUPS_DIR: &str = "/data/groups";
 
@@ -76,6 +79,17 @@ impl Director {
             file if file.starts_with("segment-") => Some(0..self.settled(number, path, len)),
             _ => None,
         })
+    }
+
+    /// Flips a bit among the entries of each of the group's full segments on this node.
+    pub fn corrupt_segments(&self, number: u64, group: GroupId) {
+        let mut segments = self.world.machines()[&number].disk.files();
+        segments.retain(|path| is_segment(path, &dir_of(group)));
+        segments.sort();
+        segments.pop();
+        for segment in segments {
+            self.flip_bit_of(number, |path, len| (path == segment).then_some(SEGMENT_HEADER..len * 3 / 4));
+        }
     }
 
     /// How much of a segment may be damaged. The last batches of the last segment are exempt: damage in the last batch

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use braid_env::time::{self, Instant};
 use braid_stream::limits::HOUR_MS;
-use braid_stream::{Catalog, Group, Level, NodeId, Shard, StreamId};
+use braid_stream::{Catalog, Group, GroupId, Level, NodeId, Shard, StreamId};
 
 use super::{CARRIED_OUT, at_leaders, carried_out, is_tiered, newest_catalog, poll, running};
-use crate::checkers::{Violation, cleanup, operations};
+use crate::checkers::{Violation, cleanup, operations, rest};
 use crate::executor;
 use crate::marks::Heard;
 use crate::world::{EPOCH_MS, World};
@@ -109,6 +110,37 @@ pub async fn trimmed(
         Some(Violation::new(cleanup::NAME, what))
     };
     poll(|| Vec::from_iter(late()), bound, PROMPTLY).await
+}
+
+/// Reports logs that have grown in every `window` of two minutes.
+pub async fn quiet(world: &World, nodes: &[u64], window: Duration) -> Vec<Violation> {
+    let until = Instant::now() + CARRIED_OUT;
+    loop {
+        let before = entries(world, nodes);
+        time::sleep(window).await;
+        let busy = match before.zip(entries(world, nodes)) {
+            Some((before, now)) => rest::busy(&before, &now),
+            None => vec![Violation::new(rest::NAME, "a group has no leader")],
+        };
+        if busy.is_empty() || Instant::now() >= until {
+            return busy;
+        }
+    }
+}
+
+fn entries(world: &World, nodes: &[u64]) -> Option<rest::Entries> {
+    let groups = data_states(world, nodes)?;
+    let mut entries = rest::Entries::from_iter(groups.iter().map(|group| (group.id().0, group.applied().unwrap_or(0))));
+    let catalog = newest_catalog(&running(world, nodes))?;
+    let applied = catalog.applied().borrow().0;
+    entries.insert(GroupId::CATALOG.0, applied - catalog.state(Catalog::claim).number);
+    Some(entries)
+}
+
+/// A node that believes that it leads the group.
+pub fn leader(world: &World, nodes: &[u64], group: GroupId) -> Option<u64> {
+    let leads = |number: &u64| Some(world.node(*number)?.groups().get(group)?.is_leader());
+    nodes.iter().copied().find(|number| leads(number) == Some(true))
 }
 
 /// The feature level in force.

@@ -1,7 +1,7 @@
 //! Small worlds: short runs of few nodes and clients, each with one to five features turned on.
 //!
 //! Segments, retentions and the periods of jobs are so small that a few seconds of light load reach the code that
-//! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption and multi-step faults,
+//! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption under load and multi-step faults,
 //! which need the swarm's longer runs.
 //!
 //! To extend them, add a `Feature` or one of the `FAULTS`, and its clients in `workload/spec/small.rs`.

@@ -185,8 +185,11 @@ impl Run {
 
     /// Gives the trim and each job of tiered storage time to run twice. For trials in which these must not act.
     pub(super) async fn await_two_rounds(&self) {
-        let period = Duration::from_millis(self.plan.topology.trim_every_ms).max(TIERING_ROUND);
-        time::sleep(period * 5 / 2).await;
+        time::sleep(self.two_rounds()).await;
+    }
+
+    pub(super) fn two_rounds(&self) -> Duration {
+        Duration::from_millis(self.plan.topology.trim_every_ms).max(TIERING_ROUND) * 5 / 2
     }
 
     pub(super) async fn await_jobs(&self, chores: &Chores) -> Checked {

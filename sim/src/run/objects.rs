@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use braid_env::bucket::sim::SimBucket;
 use braid_env::time;
+use braid_probe::Mark;
 use braid_stream::Level;
 use braid_stream::tier::Object;
 use braid_stream::tier::manifest::Listing;
@@ -163,13 +164,18 @@ impl Run {
         require_none(inspect::tiered(&self.world, &alive).await)
     }
 
-    /// One or two replicas have zeroes instead of records, and then tiering begins. The zeroes must not reach the object store.
+    /// One or two replicas have zeroes instead of records, or one has flipped bits. Then tiering begins, and must upload neither.
     pub(super) async fn tier_erased_records(&self, rng: &mut Rng) -> Checked {
         let alive = self.director.alive();
         let Some(before) = self.read_all().await else { return Ok(()) };
         let groups = inspect::data_groups(&self.world, &alive);
         for &group in &groups {
-            self.erase(group, 0..usize::MAX, rng).await;
+            if rng.chance(500) {
+                self.erase(group, 0..usize::MAX, rng).await;
+            } else {
+                self.heard.excuse(Mark::ReplicasAgree);
+                self.director.corrupt_segments(inspect::leader(&self.world, &alive, group).unwrap_or(alive[0]), group);
+            }
         }
         self.restart_with_object_store().await?;
         require_none(inspect::tiered(&self.world, &alive).await)?;

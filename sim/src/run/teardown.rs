@@ -31,6 +31,7 @@ impl Run {
         self.try_features().await?;
         if self.plan.topology.tiered || rng.chance(500) {
             self.expire_older_records(&mut rng).await?;
+            self.try_quiet(&mut rng).await?;
             self.try_safeguard(&mut rng).await?;
         }
         if let Some(stream) = self.first_stream() {
@@ -39,7 +40,16 @@ impl Run {
         }
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };
         self.do_chore(last).await;
-        self.await_removals().await
+        self.await_removals().await?;
+        self.try_quiet(&mut rng).await
+    }
+
+    /// For some seeds, waits until no job proposes anything.
+    async fn try_quiet(&self, rng: &mut Rng) -> Checked {
+        if rng.chance(700) {
+            return Ok(());
+        }
+        require_none(inspect::quiet(&self.world, &self.director.alive(), self.two_rounds()).await)
     }
 
     /// Runs at most one of the trials that spoil something. No record may expire before it has compared its reads.
