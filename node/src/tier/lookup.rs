@@ -152,7 +152,7 @@ impl ColdShard {
     async fn gap_before(&self, block: Option<&BlockRef>, ms: u64) -> Result<Option<Span>, ObjectError> {
         let (mut candidates, evicted) = self.group.state(|state| {
             let trimmed = state.stored_shard(self.shard).map_or(0, |shard| shard.trimmed.0);
-            (trimmed.max(state.first_appended(self.shard).0)..0, state.tier().evicted(self.shard))
+            (trimmed.max(state.first_appended(self.shard, ms).0)..0, state.tier().evicted(self.shard))
         });
         let end = block.map_or(evicted, |block| block.span().first);
         candidates.end = end.0;

@@ -2,10 +2,12 @@
 
 import json
 import subprocess
+from datetime import datetime, timezone
 from types import SimpleNamespace
 
 import braid
 import pytest
+from braid.v1 import braid_pb2 as v1
 from cluster import BOUND_S, UNLIMITED, wait_for
 from counting import open_shards
 from tiers import TieredCluster
@@ -41,6 +43,38 @@ def test_a_reader_counts_the_lost_records(damaged):
             numbers += [json.loads(record.data)["n"] for record in batch]
             missed += batch.missed
     assert (numbers, missed) == (list(KEPT), len(FIRST) + len(LAST))
+
+
+@pytest.mark.parametrize("lost", [1, 4])
+def test_a_reader_by_time_counts_the_lost_records_of_a_shard_that_has_returned(tmp_path, lost):
+    """Each record has an object. Record 3 is in another Raft group."""
+    with TieredCluster(tmp_path, 1) as cluster, cluster.client() as client:
+        stream = client.stream("damaged")
+        stream.create()
+
+        def group():
+            request = v1.ListShardsRequest(stream_name=stream.name)
+            return client.call(request, v1.ListShardsResponse, idempotent=True).shards[0].group
+
+        home = group()
+        for number in range(6):
+            if number in (3, 4):
+                target = home % 3 + 1 if number == 3 else home
+                cluster.run("shard", "move", stream.name, "0", "--to-group", str(target))
+                wait_for("the shard has moved", lambda target=target: group() == target)
+            if number == lost:
+                since, older = datetime.now(timezone.utc), set(cluster.bucket.glob("*/*/0*"))
+            cluster.run("put", stream.name, str(number))
+            cluster.evict(stream)
+            if number == lost:
+                (file,) = set(cluster.bucket.glob("*/*/0*")) - older
+        file.unlink()
+        cluster.run("storage", "accept-loss", stream.name, "--yes")
+        with stream.reader(start=since) as reader:
+            missed = 0
+            while not (batch := reader.poll(BOUND_S)).records:
+                missed += batch.missed
+        assert (missed + batch.missed, int(batch.records[0].data)) == (1, lost + 1)
 
 
 def test_a_table_is_refused(damaged):

@@ -156,7 +156,12 @@ fn a_group_counts_only_the_bytes_that_it_has_appended_itself() {
 fn a_groups_own_records_begin_after_those_of_other_homes() {
     let mut cluster = with_records(3);
     cluster.move_to(SECOND);
-    assert_eq!([FIRST, SECOND].map(|home| cluster.groups[&home].first_appended(SHARD)), [Offset(0), Offset(3)]);
+    assert_eq!(
+        [FIRST, SECOND].map(|home| cluster.groups[&home].first_appended(SHARD, u64::MAX)),
+        [Offset(0), Offset(3)]
+    );
+    let second = &cluster.groups[&SECOND];
+    assert_eq!(second.first_appended(SHARD, second.sealed_extents(SHARD)[0].last_time_ms), Offset(0));
 }
 
 #[test]
