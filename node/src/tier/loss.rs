@@ -35,7 +35,9 @@ impl TierLeader {
     pub async fn set_losses(&self, request: LossRequest) -> Result<(), Failure> {
         let LossRequest { stream, first, last, is_withdrawal } = request;
         let losses = if is_withdrawal { Vec::new() } else { join_runs(self.examine(stream, first..=last).await?) };
-        self.propose(TierCommand::SetLosses { stream, first, last, losses }).await.map(drop)
+        self.propose(TierCommand::SetLosses { stream, first, last, losses }).await?;
+        self.folder.forget_recent_loss();
+        Ok(())
     }
 
     /// The findings are in order.

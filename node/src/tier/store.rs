@@ -331,6 +331,11 @@ impl Folder {
         (at.elapsed() < LOSS_REPORTED).then_some(error)
     }
 
+    /// The next read that meets a lost object notes it again, unless that loss is accepted.
+    pub(super) fn forget_recent_loss(&self) {
+        self.store.losses.lock().expect("no panic while locked").remove(&self.group);
+    }
+
     /// Unchecked bytes.
     pub(crate) async fn get(&self, id: ObjectId, range: Range<u64>) -> Result<Result<Bytes, Absence>, ObjectError> {
         let key = self.key(id);

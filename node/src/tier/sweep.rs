@@ -73,7 +73,7 @@ impl TierLeader {
         let last = if ids.len() < count { None } else { ids.last().copied() };
         let listed = after.next()..=last.unwrap_or(ObjectId(u64::MAX));
         // An empty folder must not make it read all manifests.
-        let walked = ids.first().zip(ids.last()).map_or(ObjectId(0)..=ObjectId(0), |(first, last)| *first..=*last);
+        let walked = ids.last().map_or(ObjectId(0)..=ObjectId(0), |last| after.next()..=*last);
         self.note_missing(walked, |id| listed.contains(&id) && ids.binary_search(&id).is_err()).await?;
         self.progress(|progress| progress.sweep.advance(last, applied, Instant::now() + self.tiering.interval));
         Ok(())
