@@ -16,66 +16,76 @@ from braid import _threads
 
 # gRPC's threads end in the background, within milliseconds, unless another library of the process uses them.
 _STOP_TIMEOUT = 2.0
-_THREAD_NAMES = ("grpc", "event_engine", "lifeguard")
-_THREADS = Path("/proc/self/task")
+_THREAD_NAMES = {"grpc_global_tim", "grpc_shutdown", "event_engine", "lifeguard"}
+_COLLECTIONS_MAX = 5
 
 is_broken = False
 
 _open: weakref.WeakSet[object] = weakref.WeakSet()
-_has_threads = False
+_has_connected = False
+# Only Linux with glibc shows the names of gRPC's threads.
+_sees_threads = False
 _has_waited = False
+_had_stopped_at_fork = False
 
 
 def check() -> None:
     if is_broken:
         raise RuntimeError(
             "this process was forked while a Braid client was connected, or gRPC's threads still ran: make the first call "
-            'after the fork, close all gRPC clients before it (on Linux), or use the "spawn" start method'
+            'after the fork, close all gRPC clients before it (with glibc), or use the "spawn" start method'
         )
 
 
 def note_opened(channel: object) -> None:
-    global _has_threads, _has_waited
+    global _has_connected, _has_waited
     _open.add(channel)
-    _has_threads, _has_waited = True, False
+    _has_connected, _has_waited = True, False
 
 
 def note_closed(channel: object) -> None:
+    global _sees_threads
+    _sees_threads = _sees_threads or _is_grpc_running()
     _open.discard(channel)
 
 
 def _before() -> None:
-    global _has_threads, _has_waited
-    # Only Linux shows whether the threads have ended.
-    if not _has_threads or _open or not _THREADS.is_dir():
+    global _has_waited, _had_stopped_at_fork
+    if _open or not _sees_threads:
+        _had_stopped_at_fork = False
         return
     if not _has_waited:
-        _has_waited = True
         _wait_for_grpc_to_stop()
-    _has_threads = _is_grpc_running()
+        _has_waited = True
+    _had_stopped_at_fork = not _is_grpc_running()
 
 
 def _in_child() -> None:
     global is_broken
-    is_broken = is_broken or _has_threads
+    if _open or (_has_connected and not _had_stopped_at_fork):
+        is_broken = True
 
 
 def _wait_for_grpc_to_stop() -> None:
     deadline = time.monotonic() + _STOP_TIMEOUT
-    pause = 0.001
-    while _is_grpc_running() and time.monotonic() < deadline:
-        gc.collect()  # gRPC begins to stop when its closed channels are freed
-        _threads.original("time", "sleep")(pause)
-        pause = min(2 * pause, 0.1)
+    rounds = 0
+    while not _open and _is_grpc_running() and time.monotonic() < deadline:
+        if rounds < _COLLECTIONS_MAX:
+            gc.collect()  # gRPC begins to stop when its closed channels are freed
+        _threads.original("time", "sleep")(min(0.001 * 4**rounds, 0.1))
+        rounds += 1
 
 
 def _is_grpc_running() -> bool:
-    return any(_name(thread).startswith(_THREAD_NAMES) for thread in _THREADS.iterdir())
+    try:
+        return any(_name(thread) in _THREAD_NAMES for thread in Path("/proc/self/task").iterdir())
+    except FileNotFoundError:
+        return False
 
 
 def _name(thread: Path) -> str:
     try:
-        return (thread / "comm").read_text(errors="replace")
+        return (thread / "comm").read_text(errors="replace").strip()
     except OSError:  # it has just ended
         return ""
 
