@@ -18,9 +18,7 @@ use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
-pub use self::aftermath::{
-    drainable, drained, evicted, leader, level, quiet, restarted, sealed_extents, trimmed, uploaded,
-};
+pub use self::aftermath::{drainable, drained, evicted, level, quiet, restarted, sealed_extents, trimmed, uploaded};
 pub use self::cleanup::{cleanup, data_groups, removable};
 pub use self::health::{is_complete, look};
 pub use self::objects::{

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Violation;
 
 pub const NAME: &str = "rest";
-pub const PROMISE: &str = "once all is well, leaderships stay where they are, and no job keeps proposing";
+pub const PROMISE: &str = "once all is well, leaderships stay where they are, and no job proposes in every round";
 
 /// The current term of each group.
 pub type Terms = BTreeMap<u32, u64>;
@@ -38,6 +38,13 @@ pub fn busy(before: &Entries, now: &Entries) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_log_that_has_grown_is_busy() {
+        let before = Entries::from([(1, 4), (2, 7)]);
+        assert!(busy(&before, &before).is_empty());
+        assert_eq!(busy(&before, &Entries::from([(1, 4), (2, 8)])).len(), 1);
+    }
 
     #[test]
     fn a_new_term_is_seen_and_a_new_group_is_none() {

@@ -66,14 +66,27 @@ pub fn add_orphan(bucket: &SimBucket, seed: u64) -> Option<String> {
     Some(orphan)
 }
 
-/// Adds files beside the object `key` that are no orphans, and returns their keys: one with an id that no log has reached, and two
-/// with names that Braid does not make.
-pub fn add_strangers(bucket: &SimBucket, key: &str) -> Vec<String> {
+/// The keys of files that are no orphans.
+pub struct Strangers {
+    /// It has an id that no log has reached.
+    pub early_upload: String,
+    /// They have names that Braid does not make.
+    pub foreign: Vec<String>,
+}
+
+impl Strangers {
+    pub fn all(&self) -> Vec<String> {
+        self.foreign.iter().chain([&self.early_upload]).cloned().collect()
+    }
+}
+
+/// Adds files beside the object `key`.
+pub fn add_strangers(bucket: &SimBucket, key: &str) -> Strangers {
     let (folder, name) = key.rsplit_once('/').expect("a key has a folder");
-    let names = ["9".repeat(name.len()), "1".to_owned(), format!("{name}.copy")];
-    let keys = Vec::from_iter(names.map(|name| format!("{folder}/{name}")));
-    keys.iter().for_each(|key| bucket.set(key, Some(Bytes::from_static(b"not an orphan"))));
-    keys
+    let early_upload = format!("{folder}/{}", "9".repeat(name.len()));
+    let strangers = Strangers { early_upload, foreign: vec![format!("{folder}/1"), format!("{key}.copy")] };
+    strangers.all().iter().for_each(|key| bucket.set(key, Some(Bytes::from_static(b"not an orphan"))));
+    strangers
 }
 
 /// The claim that another copy of the cluster writes after this one. `braid_node::tier::claim` has the format.

@@ -1,6 +1,6 @@
 //! Disk faults: errors, slowness, and damage to durable data.
 //!
-//! Invariant: durable bytes are damaged only in the unlucky zone, and never where damage looks like a torn write.
+//! Invariant: durable bytes are damaged in only one zone at a time, and never where damage looks like a torn write.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

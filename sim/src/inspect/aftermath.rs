@@ -112,7 +112,7 @@ pub async fn trimmed(
     poll(|| Vec::from_iter(late()), bound, PROMPTLY).await
 }
 
-/// Reports logs that have grown in every `window` of two minutes.
+/// Waits up to two minutes for a `window` in which no log grows.
 pub async fn quiet(world: &World, nodes: &[u64], window: Duration) -> Vec<Violation> {
     let until = Instant::now() + CARRIED_OUT;
     loop {
@@ -135,12 +135,6 @@ fn entries(world: &World, nodes: &[u64]) -> Option<rest::Entries> {
     let applied = catalog.applied().borrow().0;
     entries.insert(GroupId::CATALOG.0, applied - catalog.state(Catalog::claim).number);
     Some(entries)
-}
-
-/// A node that believes that it leads the group.
-pub fn leader(world: &World, nodes: &[u64], group: GroupId) -> Option<u64> {
-    let leads = |number: &u64| Some(world.node(*number)?.groups().get(group)?.is_leader());
-    nodes.iter().copied().find(|number| leads(number) == Some(true))
 }
 
 /// The feature level in force.

@@ -50,8 +50,10 @@ pub fn late_uploads(world: &World, nodes: &[u64]) -> Vec<String> {
         return Vec::new();
     };
     catalog.state(|catalog| {
-        let groups = (1..catalog.next_group().0).map(GroupId);
-        let removed = groups.filter(|group| catalog.is_tiered() && catalog.was_removed(*group));
+        if !catalog.is_tiered() {
+            return Vec::new();
+        }
+        let removed = (1..catalog.next_group().0).map(GroupId).filter(|group| catalog.was_removed(*group));
         removed.map(|group| object_key(cluster, group, ObjectId(1))).collect()
     })
 }

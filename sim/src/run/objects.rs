@@ -44,7 +44,7 @@ impl Run {
     pub(super) async fn try_sweep(&self, seed: u64) -> Checked {
         let store = &self.world.bucket;
         let orphan = add_orphan(store, seed);
-        let strangers = orphan.as_deref().map(|key| add_strangers(store, key)).unwrap_or_default();
+        let strangers = orphan.as_deref().map(|key| add_strangers(store, key).all()).unwrap_or_default();
         // The inspection of the bucket later shows whether they are gone.
         for key in inspect::late_uploads(&self.world, &self.director.alive()) {
             store.set(&key, Some(Bytes::from_static(b"late")));
@@ -83,7 +83,9 @@ impl Run {
         let object = inspect::find_object(&self.world, &self.director.alive(), &key);
         self.cycle_power().await?;
         let is_missing = !self.world.bucket.objects().contains_key(&key);
-        if object.is_some() && is_missing && rng.chance(500) {
+        // A node tries an object by the time of its last record, which an object before it may have too.
+        let has_own_time = object.is_some_and(|object| object.first_ms < object.last_ms);
+        if has_own_time && is_missing && rng.chance(500) {
             require_none(Vec::from_iter(self.await_finding(&key, self.sweep_bound()).await))?;
         }
         let loss = workload::Loss { key: key.clone(), object, seed: rng.u64() };
@@ -174,7 +176,7 @@ impl Run {
                 self.erase(group, 0..usize::MAX, rng).await;
             } else {
                 self.heard.excuse(Mark::ReplicasAgree);
-                self.director.corrupt_segments(inspect::leader(&self.world, &alive, group).unwrap_or(alive[0]), group);
+                self.director.corrupt_segments(*rng.pick(&alive).expect("some nodes are alive"), group);
             }
         }
         self.restart_with_object_store().await?;

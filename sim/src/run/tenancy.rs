@@ -1,6 +1,6 @@
 //! The trials of who may change a cluster's objects: not a copy of it, not the purge of another cluster, and nobody once tiering is off.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use braid_env::time;
@@ -62,16 +62,17 @@ impl Run {
         let former = BTreeMap::from_iter(store.objects().into_iter().map(|(key, content)| (rename(&key), content)));
         former.iter().for_each(|(key, content)| store.set(key, Some(content.clone())));
         let objects = Vec::from_iter(former.keys().filter(|key| bucket::is_in_a_group(key)));
-        let mut strangers = objects.first().map(|key| add_strangers(store, key)).unwrap_or_default();
-        // The first of them is named like an object.
-        let named_like_objects = strangers.drain(..strangers.len().min(1)).count();
+        let Some(strangers) = objects.first().map(|key| add_strangers(store, key)) else {
+            return self.purge(FORMER_CLUSTER).await.map(drop);
+        };
 
         self.require_activity(cluster, Activity::Running).await?;
         self.require_activity(FORMER_CLUSTER, Activity::Silent).await?;
         let deleted = self.purge(FORMER_CLUSTER).await?;
-        let expected = (objects.len() + named_like_objects) as u64;
+        // The early upload is one of its objects, too.
+        let expected = objects.len() as u64 + 1;
         require(deleted == expected, bucket::NAME, format!("a purge has counted {deleted} of {expected} objects"))?;
-        for key in strangers {
+        for key in strangers.foreign {
             require(store.objects().contains_key(&key), bucket::NAME, format!("a purge has deleted {key}"))?;
             store.set(&key, None);
         }
@@ -82,7 +83,7 @@ impl Run {
     pub(super) async fn turn_tiering_off(&self, cluster: ClusterId, stream: &str) -> Checked {
         let alive = self.director.alive();
         let store = &self.world.bucket;
-        // These streams get objects whose records are still in the logs.
+        // In a world that evicts late, these streams get objects whose records are still in the logs.
         self.do_chore(Chore::Interleave).await;
         self.await_two_rounds().await;
         let Some(before) = self.read_all().await else { return Ok(()) };
@@ -139,6 +140,7 @@ impl Run {
 }
 
 fn require_objects(found: &BTreeMap<String, Bytes>, expected: &BTreeMap<String, Bytes>, after: &str) -> Checked {
-    let wrong = Vec::from_iter(found.keys().chain(expected.keys()).filter(|key| found.get(*key) != expected.get(*key)));
+    let wrong =
+        BTreeSet::from_iter(found.keys().chain(expected.keys()).filter(|key| found.get(*key) != expected.get(*key)));
     require(wrong.is_empty(), bucket::NAME, format!("after {after}, the object store differs in {wrong:?}"))
 }

@@ -104,7 +104,7 @@ fn set_losses(
     TierCommand::SetLosses { stream, first: *ids.start(), last: *ids.end(), losses }
 }
 
-/// Readers must never skip records that are in a log, nor an object that nobody has examined. `newest` is the last evicted object.
+/// Readers must never skip records that are in a log, nor an object outside the command's range of ids. `newest` is the last evicted object.
 fn wrong_losses(stream: StreamId, newest: ObjectId) -> impl Iterator<Item = TierCommand> {
     let local = newest.next();
     [set_losses(stream, newest..=local, [local]), set_losses(stream, newest..=newest, [ObjectId(newest.0 - 1)])]
