@@ -107,7 +107,7 @@ def hunt(simulator: Simulator, mutant: Mutant, unmutated: list[Run], cpu_seconds
 def run_mutated(simulator: Simulator, mutant: Mutant, unmutated: Run, cpu_seconds: float) -> Run:
     spin_seconds = SPIN_SECONDS + SPIN_FACTOR * unmutated.cpu_seconds
     run = simulator.run(unmutated.seed, mutant.id, min(cpu_seconds, spin_seconds))
-    if run.cpu_seconds > spin_seconds and not run.failure:
+    if run.is_cut_off and spin_seconds <= cpu_seconds:
         return replace(run, failure=f"[spin] the seed takes {unmutated.cpu_seconds:.1f} s without the mutant")
     return run
 

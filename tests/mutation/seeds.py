@@ -18,6 +18,8 @@ class Run:
     cpu_seconds: float
     # The first violation, or how the process died. `None` if the run passed, or used up its time.
     failure: str | None
+    # Whether it has used up its time. The kernel's limit goes by coarser samples than `cpu_seconds`.
+    is_cut_off: bool
     # The ids of the mutants that could have changed this run.
     reached: frozenset[int]
 
@@ -37,7 +39,8 @@ class Simulator:
             file.seek(0)
             output = file.read().decode(errors="replace")
         reached = frozenset(int(found) for found in re.findall(r"reached (\d+)$", output, re.MULTILINE))
-        return Run(seed, usage.ru_utime + usage.ru_stime, failure(process.returncode, output), reached)
+        is_cut_off = process.returncode == -signal.SIGXCPU
+        return Run(seed, usage.ru_utime + usage.ru_stime, failure(process.returncode, output), is_cut_off, reached)
 
 
 def failure(exit_code: int, output: str) -> str | None:
