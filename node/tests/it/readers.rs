@@ -105,6 +105,8 @@ async fn a_group_that_begins_now_has_a_lag_and_a_deleted_one_has_none() {
     let mut client = client(&cluster, 0).await;
     create(&mut client, "s", 1).await;
     client.put_record(put("s", "k", "before")).await.unwrap();
+    // A group also gets the records of the millisecond in which it begins.
+    braid_env::time::sleep(Duration::from_millis(5)).await;
     let member = v1::ConsumerGroupHeartbeatRequest {
         stream_name: "s".into(),
         group_name: "billing".into(),
