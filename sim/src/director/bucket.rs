@@ -49,8 +49,9 @@ pub fn spoil_object(bucket: &SimBucket, seed: u64) -> Option<(String, Bytes)> {
     Some((key, content))
 }
 
-/// Adds an object that no state lists, as an upload does that completes after it was given up. Its id is just below that of another,
-/// often of the one that a sweep reaches last. Returns its key.
+/// Adds an object that no state lists, as an upload does that completes after it was given up. Returns its key.
+///
+/// Its id is just below that of another object. Often that is the folder's newest, which a sweep reaches last.
 pub fn add_orphan(bucket: &SimBucket, seed: u64) -> Option<String> {
     let mut rng = Rng::of(seed, "orphan");
     let (mut key, content) = any_object(bucket, &mut rng)?;

@@ -6,7 +6,7 @@ use braid_env::time::{self, Instant};
 
 use super::Run;
 use crate::checkers::Violation;
-use crate::checkers::verdict;
+use crate::checkers::verdict::{self, Look};
 use crate::fault::Kind;
 use crate::inspect;
 use crate::scene::connect;
@@ -39,42 +39,39 @@ impl Run {
         if self.has_lasting_faults() || !inspect::is_complete(&self.world, &self.director.alive()) {
             return None;
         }
+        let (look, waited) = self.look_until(CLEARS_WITHIN, PAUSE, |look| look.problems.is_empty()).await?;
+        verdict::check_recovered(&look, waited.as_nanos() as u64)
+    }
+
+    /// Waits until a finding names the lost object `key`, although no client reads it.
+    pub(super) async fn await_finding(&self, key: &str, bound: Duration) -> Option<Violation> {
+        let wanted = key.to_owned();
+        let names_it = move |look: &Look| look.problems.iter().any(|problem| problem.contains(&wanted));
+        let (look, _) = self.look_until(bound, 2 * PAUSE, names_it.clone()).await?;
+        let what = format!("{key} is missing, but the findings are {:?}", look.problems);
+        (!names_it(&look)).then(|| Violation::new(verdict::NAME, what))
+    }
+
+    /// Returns the first verdict that `is_wanted`, or else the first after `bound`, and how long that took.
+    async fn look_until(
+        &self,
+        bound: Duration,
+        pause: Duration,
+        is_wanted: impl Fn(&Look) -> bool + Send + 'static,
+    ) -> Option<(Look, Duration)> {
         let world = self.world.clone();
         let wait = |_, _| async move {
             let client = connect(&world).await;
             let began = Instant::now();
             loop {
                 let look = inspect::look(&world, &client).await;
-                if look.problems.is_empty() || began.elapsed() >= CLEARS_WITHIN {
-                    return verdict::check_recovered(&look, began.elapsed().as_nanos() as u64);
+                if is_wanted(&look) || began.elapsed() >= bound {
+                    return (look, began.elapsed());
                 }
-                time::sleep(PAUSE).await;
+                time::sleep(pause).await;
             }
         };
-        self.as_client(wait).await.flatten()
-    }
-
-    /// Waits until a finding names the lost object `key`, although no client reads it.
-    pub(super) async fn await_finding(&self, key: &str, bound: Duration) -> Option<Violation> {
-        let (world, key) = (self.world.clone(), key.to_owned());
-        let wait = |_, _| async move {
-            let client = connect(&world).await;
-            let until = Instant::now() + bound;
-            loop {
-                let problems = inspect::look(&world, &client).await.problems;
-                if problems.iter().any(|problem| problem.contains(&key)) {
-                    return None;
-                }
-                if Instant::now() >= until {
-                    return Some(Violation::new(
-                        verdict::NAME,
-                        format!("{key} is missing, but the findings are {problems:?}"),
-                    ));
-                }
-                time::sleep(2 * PAUSE).await;
-            }
-        };
-        self.as_client(wait).await.flatten()
+        self.as_client(wait).await
     }
 
     /// Healing corrects no wall clock, no setting and no stored byte.

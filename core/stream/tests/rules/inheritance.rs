@@ -318,7 +318,8 @@ fn a_dropped_stream_leaves_no_producers_and_no_pieces() {
     world.write("p", HashRange::FULL);
     let child = world.spec(HashRange::FULL, [None; 2]);
     let drop_stream = GroupCommand::DropStream(DropStream { at_ms: 0, stream: STREAM });
-    let (mut staged, mut unstaged) = (world.groups[0].clone(), world.groups[0].clone());
+    let mut staged = world.groups[0].clone();
+    let mut unstaged = staged.clone();
     for command in [stage(&child, 1, 1), drop_stream.clone(), stage(&child, 1, 1)] {
         staged.apply_next(&command);
         unstaged.apply_next(&drop_stream);

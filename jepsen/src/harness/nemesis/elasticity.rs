@@ -120,7 +120,7 @@ pub(super) async fn lose_log(turn: &mut Turn<'_>) -> Result<Effect> {
     let (node, groups) = (testbed.node(victim), retry("the node's replicas", || member(testbed, victim)).await?.groups);
     let rebuilds = || anyhow::Ok(node.logged("is being rebuilt from its peers")?.len() as u64);
     let before = rebuilds()?;
-    // A node misses a log only once it has noted it in this file, and a replica may just have arrived.
+    // A node notices a lost log only if this file lists it, and a replica may just have arrived.
     let noted = || std::fs::read(node.data_dir.join("past.json"));
     let earlier = noted()?;
     let is_newer = || async {
