@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.btree_map(["."]).type_attribute(".", r#"#[derive(serde::Serialize)] #[serde(rename_all = "snake_case")]"#);
     config.type_attribute("Counts", r#"#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]"#);
     config.type_attribute("Column", "#[derive(serde::Deserialize)]").boxed("Files.iceberg");
+    config.boxed("SourceProgress.verification");
     for (field, name) in
         [("Files.format", "Format"), ("Files.compression", "Compression"), ("OpenSearch.rotation", "Rotation")]
     {

@@ -45,6 +45,7 @@
 //! | 17 | a cluster claims its objects, and can leave its object store; readers skip the objects whose loss is accepted |
 //! | 18 | roles; policies that test subjects and partition keys; quotas on stored bytes |
 //! | 18 | a consumer group keeps where it began in a shard until its first commit there |
+//! | 19 | sources that track their tables, or reload one; deliveries that copy a database; Iceberg's OAuth settings |
 
 use std::fmt;
 
@@ -93,8 +94,10 @@ impl Level {
     pub const OPERATIONS: Level = Level(17);
     /// See the table above.
     pub const TENANTS: Level = Level(18);
+    /// See the table above.
+    pub const COPIES: Level = Level(19);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::TENANTS;
+    pub const NEWEST: Level = Level::COPIES;
 }
 
 impl Default for Level {

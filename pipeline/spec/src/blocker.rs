@@ -19,6 +19,8 @@ pub enum Blocker {
     LostCommits,
     /// A source can't read all changes: its slot is gone, or the database has another history.
     LostChanges,
+    /// Tables of a database copy differ from the source's until they are reloaded. The other tables go on.
+    StoppedTables,
 }
 
 impl Blocker {
@@ -30,6 +32,7 @@ impl Blocker {
             Blocker::LostRows,
             Blocker::LostCommits,
             Blocker::LostChanges,
+            Blocker::StoppedTables,
         ];
         all.into_iter().find(|blocker| reason.contains(&blocker.to_string()))
     }
@@ -42,6 +45,7 @@ impl fmt::Display for Blocker {
             Blocker::LostPositions => "the table has rows, but braid_positions has no position of this delivery",
             Blocker::LostCommits => "the table has lost rows that were committed to it",
             Blocker::LostChanges => "the stream may lack changes of the database",
+            Blocker::StoppedTables => "the copy has stopped some tables",
             Blocker::FormerDestination => "a batch for the former destination is pending",
         })
     }

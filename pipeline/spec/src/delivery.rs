@@ -12,7 +12,7 @@ use crate::prefix::Prefix;
 use crate::schema::check_name;
 use crate::{
     Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Rotation, Spec, SpecError,
-    TableName, Transform, Uses, limits, secret,
+    Transform, Uses, limits, secret,
 };
 
 impl Spec for Delivery {
@@ -31,14 +31,19 @@ impl Spec for Delivery {
             secrets: Vec::new(),
         };
         let mut prefix = None;
+        let is_copy = self.copy.is_some();
         match self.destination.as_mut().ok_or_else(|| SpecError::new("destination", "is missing"))? {
             Destination::Files(files) => prefix = Some(files.complete(&mut uses)?),
-            Destination::Postgres(postgres) => postgres.check(&mut uses)?,
+            Destination::Postgres(postgres) => postgres.check(is_copy, &mut uses)?,
             Destination::OpenSearch(search) => search.check(&mut uses)?,
             Destination::Http(http) => http.check(&mut uses)?,
         }
         self.check_partitioning(prefix.as_ref())?;
         self.complete_upsert()?;
+        self.complete_source_table()?;
+        self.check_copy()?;
+        self.check_catalog_table()?;
+        within("accepted_failures_ms", self.accepted_failures_ms, 0..=TIME_MS_MAX)?;
         within("reset", self.reset.unwrap_or_default().to_ms, 0..=TIME_MS_MAX)?;
         for (field, files) in [("backup", &mut self.backup), ("error_files", &mut self.error_files)] {
             let Some(files) = files else { continue };
@@ -79,6 +84,7 @@ impl Spec for Delivery {
         unchanged("split", &self.split, &old.split)?;
         keeps_framing(&self.declared, &old.declared)?;
         unchanged("upsert", self.upsert_key(), old.upsert_key())?;
+        unchanged("copy", self.copied_source(), old.copied_source())?;
         let is_next = self.pass().checked_sub(old.pass()) == Some(1);
         require("reset", self.reset == old.reset || is_next, "its pass must grow by one")?;
         // The table holds the positions.
@@ -104,7 +110,17 @@ impl Delivery {
         self.upsert.as_ref().map_or(&[], |upsert| &upsert.key)
     }
 
+    /// The name of the source whose tables it copies, if it is a database copy.
+    pub fn copied_source(&self) -> Option<&str> {
+        self.copy.as_ref().map(|copy| copy.source.as_str())
+    }
+
     pub(crate) fn level(&self) -> Level {
+        let sets_oauth =
+            self.iceberg().is_some_and(|(_, table)| !table.oauth_url.is_empty() || !table.oauth_scope.is_empty());
+        if self.copy.is_some() || !self.source_table.is_empty() || self.accepted_failures_ms > 0 || sets_oauth {
+            return Level::COPIES;
+        }
         let creates_table =
             matches!(&self.destination, Some(Destination::Postgres(table)) if !table.create_table.is_empty());
         if creates_table || self.iceberg().is_some() || self.upsert.is_some() || self.reset.is_some() {
@@ -127,13 +143,7 @@ impl Delivery {
         }
         within("upsert", upsert.key.len(), 1..=limits::KEY_FIELDS_MAX)?;
         require("upsert", BTreeSet::from_iter(&upsert.key).len() == upsert.key.len(), "names a field twice")?;
-        upsert.key.iter().try_for_each(|name| check_name(name)).map_err(|reason| SpecError::new("upsert", reason))?;
-        if !upsert.source_table.is_empty() {
-            let name =
-                TableName::parse(&upsert.source_table).map_err(|error| SpecError::new("source_table", error.message));
-            upsert.source_table = name?.to_string();
-        }
-        Ok(())
+        upsert.key.iter().try_for_each(|name| check_name(name)).map_err(|reason| SpecError::new("upsert", reason))
     }
 
     fn check_partitioning(&self, prefix: Option<&Prefix>) -> Result<(), SpecError> {

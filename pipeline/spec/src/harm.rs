@@ -24,6 +24,10 @@ pub enum Harm {
     DeliveryLoop { source_name: String },
     #[error("delivery {delivery} writes this stream to one of these tables, so each change would loop forever")]
     SourceLoop { delivery: String },
+    #[error(
+        "two sources would write {table} to this stream, so a truncation or reload of one would delete the other's rows in a copy"
+    )]
+    SharedTable { table: String },
     #[error("query {query} reads {table}: change or delete it first")]
     TableInUse { table: String, query: String },
     #[error("the new table has no column {column:?}, which query {query} names")]
@@ -45,15 +49,53 @@ pub fn of_resource(catalog: &Catalog, key: &ResourceKey, spec: &[u8]) -> Vec<Har
         && let Ok(delivery) = Delivery::from_bytes(spec)
     {
         let sources = stored_specs::<Source>(catalog);
-        return sources.iter().filter_map(|(name, source)| of_delivery(&delivery, name, source)).collect();
+        let mut harms =
+            Vec::from_iter(sources.iter().filter_map(|(name, source)| of_delivery(&delivery, name, source)));
+        // An existing mixture must not keep anybody from changing a password.
+        if !catalog.resources().contains_key(key) {
+            for (index, (_, first)) in sources.iter().enumerate() {
+                harms.extend(sources[..index].iter().filter_map(|(_, second)| mixture(&delivery, first, second)));
+            }
+        }
+        return harms;
     }
     if key.kind == Source::KIND
         && let Ok(source) = Source::from_bytes(spec)
     {
-        let looping = stored_specs::<Delivery>(catalog).into_iter().filter(|(_, delivery)| loops(delivery, &source));
-        return looping.map(|(delivery, _)| Harm::SourceLoop { delivery }).collect();
+        return of_source(catalog, &key.name.to_string(), &source);
     }
     Vec::new()
+}
+
+fn of_source(catalog: &Catalog, name: &str, source: &Source) -> Vec<Harm> {
+    let (old, others): (Vec<_>, Vec<_>) =
+        stored_specs::<Source>(catalog).into_iter().partition(|(stored, _)| stored == name);
+    let mut harms = Vec::new();
+    for (delivery_name, delivery) in stored_specs::<Delivery>(catalog) {
+        if loops(&delivery, source) {
+            harms.push(Harm::SourceLoop { delivery: delivery_name });
+        }
+        for (_, other) in &others {
+            let is_new = old.iter().all(|(_, old)| mixture(&delivery, old, other).is_none());
+            if is_new {
+                harms.extend(mixture(&delivery, source, other));
+            }
+        }
+    }
+    harms
+}
+
+/// Upserts can't tell which source a row has come from.
+fn mixture(delivery: &Delivery, first: &Source, second: &Source) -> Option<Harm> {
+    if delivery.upsert.is_none() || first.stream != delivery.stream || second.stream != delivery.stream {
+        return None;
+    }
+    let (first, second) = (first.selection(), second.selection());
+    let table = match delivery.chosen_table() {
+        Some(name) => (first.has(&name) && second.has(&name)).then(|| name.to_string()),
+        None => first.overlap(&second),
+    };
+    table.map(|table| Harm::SharedTable { table })
 }
 
 /// The harms of a change whose body has passed [`check_document`](crate::check_document).

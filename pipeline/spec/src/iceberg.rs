@@ -47,6 +47,19 @@ impl Delivery {
         let Some(Destination::Files(files)) = &self.destination else { return None };
         Some((files, files.iceberg.as_deref()?))
     }
+
+    pub(crate) fn check_catalog_table(&self) -> Result<(), SpecError> {
+        let Some((_, iceberg)) = self.iceberg().filter(|(_, iceberg)| !iceberg.catalog.is_empty()) else {
+            return Ok(());
+        };
+        let has_valid_parts = iceberg.table.split('.').all(|part| check_name(part).is_ok());
+        if self.copy.is_some() {
+            require("catalog", has_valid_parts, "needs the copy's namespace, in place of a table's name")
+        } else {
+            let is_named = has_valid_parts && iceberg.table.contains('.');
+            require("catalog", is_named, "needs the table's name, as NAMESPACE.TABLE")
+        }
+    }
 }
 
 impl Files {
@@ -82,16 +95,20 @@ impl Iceberg {
         within("keep_snapshots_ms", keep_ms, 1_000..=limits::KEEP_SNAPSHOTS_MS_MAX)?;
         if self.catalog.is_empty() {
             require("table", self.table.is_empty(), "names an Iceberg table only in a catalog")?;
+            require("oauth_url", self.oauth_url.is_empty(), "needs a catalog")?;
+            require("oauth_scope", self.oauth_scope.is_empty(), "needs a catalog")?;
             return require("warehouse", self.warehouse.is_empty(), "needs a catalog");
         }
         let catalog = url("catalog", &self.catalog, &["https", "http"])?;
         require("catalog", catalog.query().is_none(), "must not have a query")?;
-        let is_named = self.table.contains('.') && self.table.split('.').all(|part| check_name(part).is_ok());
-        require("catalog", is_named, "needs the table's name, as NAMESPACE.TABLE")?;
         sized("table", &self.table, limits::URL_BYTES_MAX)?;
         sized("warehouse", &self.warehouse, limits::URL_BYTES_MAX)?;
+        sized("oauth_scope", &self.oauth_scope, limits::URL_BYTES_MAX)?;
         uses.targets.push(catalog.into());
-        uses.secrets.push(secret::TOKEN);
+        if !self.oauth_url.is_empty() {
+            uses.targets.push(url("oauth_url", &self.oauth_url, &["https", "http"])?.into());
+        }
+        uses.secrets.extend([secret::TOKEN, secret::OAUTH_CLIENT_ID, secret::OAUTH_CLIENT_SECRET]);
         Ok(())
     }
 }

@@ -129,7 +129,7 @@ impl Kind {
     pub fn level(&self, spec: &[u8]) -> Level {
         match self.name {
             Query::KIND => Query::decode(spec).unwrap_or_default().level(),
-            Source::KIND => Level::SOURCES,
+            Source::KIND => Source::decode(spec).unwrap_or_default().level(),
             Trigger::KIND if Trigger::decode(spec).unwrap_or_default().starts_at_timestamp => Level::SOURCES,
             Trigger::KIND => Level::RESOURCES,
             _ => Delivery::decode(spec).unwrap_or_default().level(),

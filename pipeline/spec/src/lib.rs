@@ -4,6 +4,9 @@
 //! so end a struct literal with `..Default::default()`.
 
 mod blocker;
+#[doc(hidden)]
+pub mod change;
+mod copy;
 mod dashboard;
 mod delivery;
 mod destination;
@@ -24,6 +27,8 @@ mod query;
 pub mod schema;
 pub mod secret;
 mod source;
+mod source_state;
+mod table_name;
 #[doc(hidden)]
 pub mod trial;
 mod trigger;
@@ -39,10 +44,11 @@ pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Column, Compression, Counts, Decision, DeclaredSchema, Delivery, Files, Format, Http, Iceberg, JoinedStream,
-    KeyRenaming, Loaded, OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard,
-    RecordMark, ReferenceMark, Reset, Resolutions, Rotation, Session, Source, SourceProgress, SourceTable, Transform,
-    Trigger, Upsert, Window,
+    Column, Compression, Counts, DatabaseCopy, Decision, DeclaredSchema, Delivery, Difference, Files, Format, Http,
+    Iceberg, JoinedStream, KeyRenaming, Loaded, OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Query,
+    QueryProgress, QueryShard, RecordMark, ReferenceMark, Reset, Resolutions, Rotation, Session, Source,
+    SourceProgress, SourceTable, TableShape, TrackedTable, Tracking, Transform, Trigger, Upsert, Verification,
+    VerifyRequest, Window,
 };
 pub use iam::IamNames;
 pub use iceberg::PartitionField;
@@ -50,4 +56,6 @@ pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
 pub use location::Location;
 pub use prost::Message;
 pub use query::Joins;
-pub use source::{Lsn, TableDefinition, TableDefinitions, TableName};
+pub use source::{Lsn, Selection};
+pub use source_state::{SourceState, TableDefinition, TableDefinitions};
+pub use table_name::{ColumnName, TableName, TablePattern};

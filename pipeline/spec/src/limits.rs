@@ -83,5 +83,9 @@ pub const KEEP_SNAPSHOTS_MS_DEFAULT: u64 = HOUR_MS;
 pub const KEEP_SNAPSHOTS_MS_MAX: u64 = 720 * HOUR_MS;
 /// The tables of a source. Their progress must fit into one commit.
 pub const SOURCE_TABLES_MAX: usize = 100;
+/// The same for a source that tracks its tables. Their progress must fit into the resource's state.
+pub const TRACKED_TABLES_MAX: usize = 500;
+/// A source's excluded tables, and its excluded columns.
+pub const EXCLUSIONS_MAX: usize = 500;
 /// PostgreSQL's default for `max_wal_size`, so a slot that holds more makes the WAL grow.
 pub const WARN_WAL_BYTES_DEFAULT: u64 = 1 << 30;

@@ -6,9 +6,9 @@ use crate::kind::{self, require, sized};
 use crate::{Column, Postgres, SpecError, Uses, limits, secret};
 
 impl Postgres {
-    pub(crate) fn check(&self, uses: &mut Uses) -> Result<(), SpecError> {
+    pub(crate) fn check(&self, is_copy: bool, uses: &mut Uses) -> Result<(), SpecError> {
         let url = url(&self.url)?;
-        require("table", !self.table.is_empty(), "is missing")?;
+        require("table", is_copy || !self.table.is_empty(), "is missing")?;
         for (field, name) in [("table", &self.table), ("schema", &self.schema), ("column", &self.column)] {
             identifier(field, name)?;
         }
@@ -38,6 +38,6 @@ pub fn identifier(field: &'static str, name: &str) -> Result<(), SpecError> {
 }
 
 /// Rules out quotes and comments. The worker has the server parse the rest as a type, before it goes into a statement.
-fn is_type(text: &str) -> bool {
+pub fn is_type(text: &str) -> bool {
     !text.contains("--") && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_ (),[]-".contains(&byte))
 }

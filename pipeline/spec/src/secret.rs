@@ -6,3 +6,6 @@ pub const S3_SECRET_ACCESS_KEY: &str = "s3_secret_access_key";
 pub const PASSWORD: &str = "password";
 /// An HTTP endpoint's access key, or a webhook's bearer token.
 pub const TOKEN: &str = "token";
+/// OAuth's client credentials, for an Iceberg catalog.
+pub const OAUTH_CLIENT_ID: &str = "oauth_client_id";
+pub const OAUTH_CLIENT_SECRET: &str = "oauth_client_secret";

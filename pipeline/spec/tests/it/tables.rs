@@ -47,10 +47,18 @@ fn specs_keep_their_bytes() {
         warn_wal_bytes: Some(2),
         resolutions: Some(Resolutions::default()),
         drop_slot: true,
+        ..Source::default()
     };
     assert_eq!(source.encode_to_vec(), b"\n\x01s\x12\x01u\x1a\x01t\"\x01p(\x010\x02:\0@\x01");
     let [catalog, table, warehouse] = ["c", "t", "w"].map(String::from);
-    let table = Iceberg { partition_by: vec!["p".into()], keep_snapshots_ms: Some(1), catalog, table, warehouse };
+    let table = Iceberg {
+        partition_by: vec!["p".into()],
+        keep_snapshots_ms: Some(1),
+        catalog,
+        table,
+        warehouse,
+        ..Iceberg::default()
+    };
     let golden = b"\x8a\x02\x0e\n\x01p\x10\x01\x1a\x01c\"\x01t*\x01w";
     assert_eq!(Files { iceberg: Some(table.into()), ..Files::default() }.encode_to_vec(), golden);
     let upsert = Some(Upsert { key: vec!["k".into()], source_table: "t".into() });
@@ -72,6 +80,7 @@ fn a_sources_checkpoint_keeps_its_bytes() {
         needs_truncation: true,
         snapshot_key: vec!["k".into()],
         key_definition: 7,
+        tracked: None,
     };
     assert_eq!(table.encode_to_vec(), b"\t\x01\0\0\0\0\0\0\0\x10\x02\x18\x03 \x01(\x012\x01k9\x07\0\0\0\0\0\0\0");
     let source = Some(SourceProgress {
@@ -94,6 +103,7 @@ fn a_sources_checkpoint_keeps_its_bytes() {
         snapshot_ms: 17,
         snapshot_number: 18,
         publication_xmin: 19,
+        ..SourceProgress::default()
     });
     let golden = b"*\x2b\n\0\x10\x02\x18\x03 \x04(\x050\x068\x07@\x08J\x01sP\x0aX\x0bb\0h\x0dp\x0ex\x0f\
         \x80\x01\x01\x88\x01\x11\x90\x01\x12\x98\x01\x13";
