@@ -42,7 +42,7 @@ STORED_BY = {
     "pipeline/schema/src/declaration.rs 1": "schema set packed",
     "pipeline/spec/src/dashboard.rs 1": "dashboard import house",
     "pipeline/worker/src/sinks/postgres/sink.rs 1": "delivery create items",
-    "pipeline/worker/src/transforms/fanout.rs 1": "--jq '.items[]'",
+    "pipeline/runner/src/transforms/fanout.rs 1": "--jq '.items[]'",
     "item backlog": "shop/app/stock",
     "item backlog-size": "shop/app/stock",
     "item certificate": "shop/early/orders",
@@ -75,6 +75,7 @@ STORED_BY = {
 MOVED_FOLDERS = {
     "node/src/index/": "core/raft/src/index/",
     "node/src/replication/": "core/raft/src/replication/",
+    "pipeline/worker/src/transforms/fanout.rs": "pipeline/runner/src/transforms/fanout.rs",
 }
 
 FORMATS_LEFT_OUT = {

@@ -24,9 +24,11 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-schema", &[], &[]),
     ("braid-proto", &[], &[]),
     ("braid-pipeline", &["braid-schema", "braid-stream"], &[]),
+    ("braid-runner", &["braid-schema", "braid-client", "braid-pipeline", "braid-stream", "braid-env"], &[]),
     (
         "braid-worker",
         &[
+            "braid-runner",
             "braid-schema",
             "braid-client",
             "braid-duckdb",
@@ -37,7 +39,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-s3",
             "braid-version",
         ],
-        &[],
+        &["braid-runner"], // with its feature `testing`
     ),
     ("braid-devices", &["braid-aws", "braid-client", "braid-table-client", "braid-stream", "braid-env"], &[]),
     (
@@ -189,6 +191,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-console",
             "braid-node",
             "braid-remote",
+            "braid-runner",
             "braid-sim",
             "braid-version",
         ],

@@ -1,26 +1,26 @@
-//! What a sink or a transform knows about its resource and its worker.
+//! What all resources of a worker share. A sink or a transform reaches it through its resource's context.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use tokio::sync::Semaphore;
+pub use braid_runner::context::SharedState;
+use braid_runner::context::{Capacity, Platform, Secrets};
+use braid_runner::sinks::CatalogServer;
+use braid_runner::sinks::files::store::{Location, Store};
 
 use crate::config::Config;
 use crate::egress::Egress;
 use crate::functions::Functions;
+use crate::sinks::catalog::HttpCatalog;
+use crate::sinks::files::open_store;
 use crate::stall::Stall;
 
-/// What all resources of a worker share.
+pub type Context = braid_runner::context::Context<Worker>;
+
 pub struct Worker {
     pub config: Config,
     pub egress: Egress,
     pub functions: Functions,
-    /// One Iceberg table at a time merges files, because that takes much memory.
-    pub compactions: Semaphore,
-    cores: Arc<Semaphore>,
+    capacity: Capacity,
     window_bytes: AtomicU64,
 }
 
@@ -30,52 +30,34 @@ pub struct WindowMemory<'a> {
     bytes: u64,
 }
 
-/// One version of one resource.
-#[derive(Clone)]
-pub struct Context {
-    pub worker: Arc<Worker>,
-    /// Without its namespace.
-    pub name: String,
-    /// 16 hex digits that no other resource has, not even one of the same name.
-    pub uid: String,
-    /// Counts its specs from 1.
-    pub version: u64,
-    /// The number of its resets.
-    pub pass: u32,
-    pub arn: String,
-    pub source_arn: String,
-    pub owner: String,
-    /// By the names in [`braid_pipeline::secret`].
-    pub secrets: BTreeMap<String, String>,
-    pub state: Arc<dyn SharedState>,
-}
-
-/// At most 64 KiB that all workers of a resource share and that rarely change, such as an inferred schema. Empty at first.
-#[async_trait]
-pub trait SharedState: Send + Sync {
-    /// The current version and value.
-    async fn load(&self) -> Result<(u64, Bytes), Stall>;
-
-    /// Compare-and-set. Returns `false` if the current version is another.
-    async fn store(&self, if_version: u64, value: Bytes) -> Result<bool, Stall>;
-}
-
 impl Worker {
     pub fn new(config: Config) -> Result<Worker, Stall> {
-        let cores = Arc::new(Semaphore::new(config.cores()));
+        let capacity = Capacity::new(config.memory_bytes, config.cores());
         let (egress, functions) = (Egress::new(&config)?, Functions::new(&config));
-        Ok(Worker { egress, functions, compactions: Semaphore::new(1), cores, window_bytes: 0.into(), config })
+        Ok(Worker { egress, functions, capacity, window_bytes: 0.into(), config })
     }
 
     pub fn window_memory(&self) -> WindowMemory<'_> {
         WindowMemory { worker: self, bytes: 0 }
     }
 
-    /// Runs CPU-bound work on its own thread, one job for each core, so that heartbeats stay on time.
+    /// See [`Capacity::compute`].
     pub async fn compute<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let core = self.cores.clone().acquire_owned().await.expect("never closed");
-        let job = tokio::task::spawn_blocking(move || (job(), core).0);
-        job.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        self.capacity.compute(job).await
+    }
+}
+
+impl Platform for Worker {
+    fn capacity(&self) -> &Capacity {
+        &self.capacity
+    }
+
+    fn open_store(&self, location: &Location, secrets: &Secrets) -> Result<Store, Stall> {
+        open_store(self, location, secrets)
+    }
+
+    fn open_catalog(&self, url: &str, secrets: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
+        Ok(Box::new(HttpCatalog::new(&self.egress, url, secrets)?))
     }
 }
 
@@ -99,17 +81,5 @@ impl WindowMemory<'_> {
 impl Drop for WindowMemory<'_> {
     fn drop(&mut self) {
         self.worker.window_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-impl Context {
-    /// The source's region.
-    pub fn region(&self) -> &str {
-        self.source_arn.split(':').nth(3).unwrap_or_default()
-    }
-
-    /// The source's account.
-    pub fn account(&self) -> &str {
-        self.source_arn.split(':').nth(4).unwrap_or_default()
     }
 }

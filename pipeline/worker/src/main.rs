@@ -1,27 +1,21 @@
 //! `braid worker`: runs a cluster's resources. It keeps no state, so any number may run, and any may die.
 //!
-//! ```text
-//! supervisor ─▶ runner, one for each resource ─▶ shard: read, cut a batch ─▶ commit: transforms ─▶ sinks
-//! ```
-//! Start with `runner/commit/`, which has the exactly-once protocol.
+//! `braid-runner` has the supervisor, the exactly-once protocol, and the sinks for files and Iceberg. This crate adds what
+//! needs a socket, a file or a child process: the other sinks, the transforms, queries and sources.
 
-// Some code outside of the Iceberg sink serves only that sink.
-#![cfg_attr(not(feature = "iceberg"), allow(unused))]
 // Nested futures exceed the default in optimized builds first, which the tests would not show.
 #![recursion_limit = "256"]
-// The worker never runs in the simulator.
+// Only `braid-runner` runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
-mod batch;
 mod change;
 mod config;
 mod context;
 mod egress;
 mod functions;
 mod runner;
+mod service;
 mod sinks;
-mod stall;
-mod supervisor;
 #[cfg(test)]
 mod testing;
 mod transforms;
@@ -32,13 +26,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use braid_program::process;
+use braid_runner::{batch, stall};
 use braid_stream::name::MemberName;
 use clap::{Parser, Subcommand};
 
 use crate::config::ConfigSource;
 use crate::context::Worker;
+use crate::service::Service;
 use crate::stall::Stall;
-use crate::supervisor::Supervisor;
 use crate::transforms::jq;
 
 #[global_allocator]
@@ -115,19 +110,19 @@ async fn run(arguments: Arguments) -> Result<(), Stall> {
         println!("the configuration is valid");
         return Ok(());
     }
-    process::start_logging("warn,braid_worker=info");
+    process::start_logging("warn,braid_worker=info,braid_runner=info");
     if let Some(address) = worker.config.metrics_listen {
         let served = process::serve_metrics(address, &[]).await;
         served.map_err(|error| Stall::caused_by(format!("metrics_listen {address}"), &error))?;
     }
     let name = arguments.name.map_or_else(default_name, |name| name.to_string());
-    let mut supervisor = Supervisor::new(name, arguments.source, worker);
+    let mut service = Service::new(name, arguments.source, worker);
     let result = tokio::select! {
         biased;
         () = process::termination(arguments.exit_with_stdin) => Ok(()),
-        Err(error) = supervisor.run() => Err(error),
+        Err(error) = service.run() => Err(error),
     };
-    supervisor.stop().await;
+    service.stop().await;
     result
 }
 

@@ -4,13 +4,13 @@ use std::io::{self, Read};
 
 use braid_pipeline::trial::{Outcome, SHOWN_MAX, Trial};
 use braid_pipeline::{Delivery, Spec};
+use braid_runner::transforms::{decode, split};
 use bytes::Bytes;
 use serde_json::json;
 
 use crate::runner::query::check;
 use crate::stall::Stall;
 use crate::transforms::jq::Jq;
-use crate::transforms::{decode, split};
 
 #[derive(clap::Subcommand)]
 pub enum Command {

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use braid_client::{Client, GroupOptions, Leases, Position, Resource, Shard, ShardLease};
 use braid_env::time::from_unix_ms;
+use braid_env::watch;
 use braid_pipeline::Progress;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 

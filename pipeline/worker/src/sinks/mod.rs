@@ -1,89 +1,15 @@
-//! The destinations: one folder each, all participants in the runner's two-phase commit.
-//!
-//! ```text
-//! prepare ─▶ the runner stores the receipt under its lease ─▶ publish ─▶ the runner advances
-//!                                     after any failure, this worker or the next: recover
-//! ```
-//! Any call may be dropped half-way. A worker that was frozen past its lease may continue any call later, even after
-//! other workers have written later batches. Sinks don't retry an unavailable destination: they return a [`Stall`].
-//! Every wait for a destination has a timeout.
+//! The destinations that need a socket or a child process: one folder each. [`braid_runner::sinks`] has their contract.
 
-mod claim;
+pub mod catalog;
 #[cfg(test)]
 pub mod conformance;
 pub mod files;
 pub mod http;
-#[cfg(feature = "iceberg")]
-pub mod iceberg;
-mod leases;
 pub mod opensearch;
 pub mod postgres;
-mod requests;
 #[cfg(test)]
 mod test_servers;
 pub mod trigger;
 
-use async_trait::async_trait;
-use braid_pipeline::Loaded;
-use futures_util::future::BoxFuture;
-
-use crate::batch::{Attempt, Batch, BatchId, Rejection};
-use crate::stall::Stall;
-pub use claim::Claim;
-pub use leases::{Leases, ShardProgress};
-
-/// One destination of one resource. All of a worker's shards share it; each has one batch in progress at most.
-#[async_trait]
-pub trait Sink: Send + Sync {
-    /// Finds a wrong address, credential or table before the first record, as far as that is possible without a visible effect.
-    async fn check(&self) -> Result<(), Stall>;
-
-    /// Writes the rows, without making them visible if the destination allows that. Needs at most twice their memory.
-    async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall>;
-
-    /// Like `prepare`. A destination that stores positions first checks that it still has what `claim` says.
-    async fn prepare_after(&self, batch: &Batch, _claim: Option<Claim>) -> Result<Continuation, Stall> {
-        Ok(Continuation::Prepared(self.prepare(batch).await?, None))
-    }
-
-    /// Settles the earlier attempts at a batch: publishes the one with this `receipt` if it can, and discards the others.
-    /// Idempotent. Without a receipt, the result is `Lost`.
-    async fn recover(&self, _batch: BatchId, _attempt: Attempt, _receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
-        Ok(Recovered::Lost)
-    }
-
-    /// Where `recover` publishes this receipt's attempt, if an update has named another destination since.
-    fn former_destination(&self, _receipt: &[u8]) -> Option<String> {
-        None
-    }
-}
-
-pub enum Continuation {
-    /// With what the destination has of the shard once the batch is published.
-    Prepared(Prepared, Option<Loaded>),
-    /// The destination lacks earlier rows of the shard. Nothing was written.
-    Behind,
-}
-
-/// Rows that are neither rejected nor filtered count as delivered.
-#[derive(Default)]
-pub struct Prepared {
-    pub rejected: Vec<Rejection>,
-    pub filtered: u64,
-    /// `None` if the rows are visible already.
-    pub transaction: Option<Transaction>,
-}
-
-pub struct Transaction {
-    /// For [`Sink::recover`]: at most 2,500 bytes, and usually far fewer. A stored format.
-    pub receipt: Vec<u8>,
-    /// Makes the rows visible and durable. Polled only after the receipt is stored.
-    pub publish: BoxFuture<'static, Result<(), Stall>>,
-}
-
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Recovered {
-    Published,
-    /// No earlier attempt is visible, and none can become so. The runner prepares the batch again.
-    Lost,
-}
+pub use braid_runner::sinks::{Claim, Continuation, Prepared, Recovered, Sink, Transaction};
+use braid_runner::sinks::{claim, requests};

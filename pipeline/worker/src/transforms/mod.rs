@@ -1,17 +1,16 @@
 //! What a delivery does to its rows before it writes them: the schema, jq, a function, and the query for partition values.
 
-pub mod decode;
-pub mod fanout;
 mod function;
 pub mod jq;
-pub mod split;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use braid_pipeline::{Delivery, Destination, Format, TableName};
+use braid_runner::transforms::{Transform, TransformOutput, decode, fanout};
 use braid_schema::Decoder;
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -30,7 +29,6 @@ const AMBIGUOUS: &str = "jq made several outputs of this record, and the replay 
     delivered. Make the program repair only the failed ones. If that does not help, check that it makes as many as \
     before, in the same order, and replay with --by-position";
 
-#[derive(Default)]
 pub struct Transforms {
     /// Change events of other tables are filtered.
     source_table: Option<(TableName, Arc<Worker>)>,
@@ -113,6 +111,18 @@ impl Transforms {
             query.run(&rows, |row| &row.data, |row, outputs| result.keep_partitioned(row, outputs)).await?;
         }
         Ok(result)
+    }
+}
+
+#[async_trait]
+impl Transform for Transforms {
+    async fn check(&self) -> Result<(), Stall> {
+        Transforms::check(self).await
+    }
+
+    async fn apply(&self, rows: Vec<Row>) -> Result<TransformOutput, Stall> {
+        let Transformed { rows, rejected, filtered, .. } = Transforms::apply(self, rows).await?;
+        Ok(TransformOutput { rows, rejected, filtered })
     }
 }
 

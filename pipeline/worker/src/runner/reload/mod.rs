@@ -52,8 +52,7 @@ enum Step {
 }
 
 /// Never returns.
-pub(super) async fn run(runner: &Runner) {
-    let Some(database) = runner.pipeline.postgres.as_deref() else { return std::future::pending().await };
+pub(super) async fn run(runner: &Runner, database: &PostgresSink) {
     let mut reloader = Reloader { runner, database, shards: Shards::default(), failed: Failed::default() };
     loop {
         let pause = match reloader.round().await {

@@ -1,124 +1,87 @@
-//! Writes a batch to a directory or an S3 bucket: one file for each prefix that its rows expand to.
-//!
-//! [`layout`] groups the rows, [`text`] or [`parquet`] encodes each group, and [`staging`] makes the files visible
-//! exactly once in a [`store`].
+//! Opens a delivery's directory or bucket, within what the operator allows. [`braid_runner::sinks::files`] writes the files.
 
-mod layout;
-pub(super) mod parquet;
-mod staging;
-pub(super) mod store;
+mod access;
 #[cfg(test)]
 mod tests;
-mod text;
 
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use async_trait::async_trait;
-use braid_pipeline::{Compression, Files, Format};
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::Semaphore;
+use braid_env::bucket::Directory;
+use braid_runner::context::Secrets;
+use braid_runner::sinks::files::store::{Location, Store, Volume};
+use braid_s3::{Address, Http, KEY_BYTES_MAX, Limits, Options, S3};
+use data_encoding::HEXLOWER;
+use percent_encoding::percent_decode_str;
+use sha2::{Digest, Sha256};
+use url::Url;
 
-use self::layout::{Layout, Partition};
-use self::parquet::{Conversion, Table};
-use self::staging::{Staging, Upload};
-use super::{Prepared, Recovered, Sink};
-use crate::batch::{Attempt, Batch, BatchId};
-use crate::context::{Context, Worker};
+use self::access::Access;
+use crate::config::Config;
+use crate::context::Worker;
 use crate::stall::Stall;
 
-/// `output` is `data`, `backup` or `errors`. They may share a location. Does no network I/O.
-pub fn open(context: &Context, spec: &Files, output: &'static str) -> Result<Arc<dyn Sink>, Stall> {
-    let staging = Staging::open(context, spec, output)?;
-    let layout = Layout::new(context, spec, output, staging.key_bytes_max())?;
-    let table = (spec.format() == Format::Parquet).then(|| Table::new(context, spec, layout.omitted_columns()));
-    Ok(Arc::new(FileSink {
-        worker: context.worker.clone(),
-        layout: Arc::new(layout),
-        format: spec.format(),
-        compression: spec.compression(),
-        table: table.transpose()?,
-        staging: Arc::new(staging),
-        buffers: Semaphore::new(store::SINK_CALLS_MAX),
-    }))
+const S3_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Does no network I/O.
+pub fn open_store(worker: &Worker, location: &Location, secrets: &Secrets) -> Result<Store, Stall> {
+    let url = Url::parse(&location.url).map_err(|error| Stall::caused_by("the URL is malformed", &error))?;
+    let store = match url.scheme() {
+        "file" => open_directory(&worker.config, &url),
+        "s3" => open_s3(worker, &url, Access::choose(worker, secrets, bucket_name(&url), location)?),
+        other => Err(format!("files can't be written to {other}:// URLs")),
+    };
+    store.map_err(Stall)
 }
 
-struct FileSink {
-    worker: Arc<Worker>,
-    layout: Arc<Layout>,
-    format: Format,
-    compression: Compression,
-    table: Option<Table>,
-    staging: Arc<Staging>,
-    /// Permits: one for each encoded file in memory. A small Parquet file is much larger than its rows.
-    buffers: Semaphore,
-}
-
-/// A row's index in its batch, and its data.
-pub type Record = (usize, Bytes);
-
-/// Why rows can't be written, with their indexes in the batch.
-pub type Reasons = Vec<(usize, String)>;
-
-pub struct Encoded {
-    /// `None` if every row was rejected.
-    pub file: Option<Bytes>,
-    pub rejected: Reasons,
-}
-
-#[async_trait]
-impl Sink for FileSink {
-    async fn check(&self) -> Result<(), Stall> {
-        self.staging.check().await
-    }
-
-    async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
-        let upload = self.staging.begin(batch.id, batch.attempt).await?;
-        let (layout, copy) = (self.layout.clone(), batch.clone());
-        let (partitions, unplaced) = self.worker.compute(move || layout.partition(copy)).await;
-        let conversion = self.table.as_ref().map(|table| table.conversion(&partitions));
-        let unconverted: Reasons = stream::iter(0..partitions.len())
-            .map(|index| self.write(&partitions[index], conversion.as_ref(), &upload))
-            .buffer_unordered(store::BATCH_CALLS_MAX)
-            .try_concat()
-            .await?;
-
-        let mut rejected = Vec::new();
-        for (reasons, step, code) in [
-            (unplaced, "processing-failed", "DynamicPartitioning.InvalidPartitionKey"),
-            (unconverted, "format-conversion-failed", "DataFormatConversion.MalformedData"),
-        ] {
-            rejected.extend(reasons.into_iter().map(|(index, reason)| batch.rows[index].reject(step, code, reason)));
+/// Links in the URL are resolved once, to compare it with the allowed directories. No later call follows one.
+fn open_directory(config: &Config, url: &Url) -> Result<Store, String> {
+    let path = url.to_file_path().ok().filter(|path| path.components().all(|name| name != Component::ParentDir));
+    let path = resolve(&path.ok_or_else(|| format!("{url} must be an absolute path without .."))?);
+    for allowed in config.directories.iter().map(|allowed| resolve(allowed)) {
+        if let Ok(below) = path.strip_prefix(&allowed) {
+            let directory = Directory::confined(allowed, below.to_owned());
+            return Ok(Store::new(Arc::new(directory), Volume::Disk, KEY_BYTES_MAX, format!("{path:?}")));
         }
-        rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
-        Ok(Prepared { rejected, transaction: upload.finish().await?, ..Prepared::default() })
     }
-
-    async fn recover(&self, batch: BatchId, attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
-        self.staging.recover(batch, attempt, receipt).await
-    }
-
-    fn former_destination(&self, receipt: &[u8]) -> Option<String> {
-        self.staging.former_destination(receipt)
-    }
+    Err(format!("the worker may not write to {path:?}: add it to `directories` in the worker's configuration"))
 }
 
-impl FileSink {
-    async fn write(
-        &self,
-        partition: &Partition,
-        conversion: Option<&Conversion<'_>>,
-        upload: &Upload,
-    ) -> Result<Reasons, Stall> {
-        let _buffer = self.buffers.acquire().await.expect("never closed");
-        let (records, format, compression) = (partition.records.clone(), self.format, self.compression);
-        let encoded = match conversion {
-            Some(conversion) => conversion.encode(records).await?,
-            None => self.worker.compute(move || text::encode(&records, format, compression)).await?,
-        };
-        if let Some(file) = encoded.file {
-            upload.add(&partition.key, file).await?;
-        }
-        Ok(encoded.rejected)
-    }
+/// Resolves the links in the part of the path that exists.
+fn resolve(path: &Path) -> PathBuf {
+    let existing = |ancestor: &Path| {
+        let mut resolved = ancestor.canonicalize().ok()?;
+        resolved.extend(path.strip_prefix(ancestor).ok()?);
+        Some(resolved)
+    };
+    path.ancestors().find_map(existing).unwrap_or_else(|| path.to_owned())
+}
+
+fn open_s3(worker: &Worker, url: &Url, access: Access) -> Result<Store, String> {
+    let bucket = bucket_name(url);
+    let path = percent_decode_str(url.path()).decode_utf8().map_err(|_| format!("the path of {url} is not UTF-8"))?;
+    let address = Address {
+        bucket_and_path: &format!("{bucket}/{path}"),
+        endpoint: &access.endpoint,
+        allows_endpoint_path: true,
+        region: &access.region,
+        setting_prefix: "the bucket's ",
+    };
+    let limits = Limits {
+        retry_timeout: S3_TIMEOUT,
+        timeout: S3_TIMEOUT,
+        response_bytes_max: worker.config.memory_bytes as usize,
+        ..Limits::default()
+    };
+    let options = Options { http: Http::Shared(worker.egress.http.clone()), limits, ..access.options };
+    let s3 = S3::new(&address, options)?;
+    let key_bytes_max = s3.key_bytes_max();
+    let volume = Volume::Server(format!("s3-{}", HEXLOWER.encode(&Sha256::digest(&access.endpoint)[..4])));
+    let description = format!("s3://{bucket} at {}", access.endpoint);
+    Ok(Store::new(Arc::new(s3), volume, key_bytes_max, description))
+}
+
+fn bucket_name(url: &Url) -> &str {
+    url.host_str().unwrap_or_default()
 }

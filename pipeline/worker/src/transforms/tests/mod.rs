@@ -3,6 +3,8 @@ mod replay;
 
 use braid_pipeline::Files;
 
+use braid_runner::transforms::split;
+
 use super::*;
 use crate::testing;
 

@@ -5,7 +5,6 @@ use std::os::unix::fs::symlink;
 use super::commit::Inspect;
 use super::*;
 use crate::sinks::conformance::{self, Fixture};
-use crate::sinks::files::open;
 
 impl Fixture for Lake {
     fn sink(&self) -> Arc<dyn Sink> {

@@ -84,7 +84,7 @@ async fn a_record_without_a_valid_key_is_rejected() {
 #[test]
 fn a_prefix_that_no_record_can_fit_is_not_the_records_fault() {
     let lake = Lake::with_prefix(&"x".repeat(250));
-    assert_stalls(crate::sinks::files::open(&lake.context, &lake.spec, "data"), "shorten");
+    assert_stalls(open(&lake.context, &lake.spec, "data"), "shorten");
 }
 
 #[tokio::test]

@@ -51,7 +51,7 @@ impl Lake {
 
     /// The sink of a new worker.
     fn open(&self) -> Arc<dyn Sink> {
-        super::open(&self.context, &self.spec, "data").unwrap()
+        open(&self.context, &self.spec, "data").unwrap()
     }
 
     /// Returns the messages of the rejected records.
@@ -89,6 +89,10 @@ print('[' + ','.join(row for row, in rows) + ']')";
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         serde_json::from_slice(&output.stdout).unwrap()
     }
+}
+
+fn open(context: &Context, spec: &Files, output: &'static str) -> Result<Arc<dyn Sink>, Stall> {
+    braid_runner::sinks::files::open(&context.to_dyn(), spec, output)
 }
 
 fn url(path: &Path) -> String {

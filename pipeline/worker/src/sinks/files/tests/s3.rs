@@ -14,7 +14,6 @@ use super::commit::Inspect;
 use super::*;
 use crate::config;
 use crate::sinks::conformance::{self, Fixture};
-use crate::sinks::files::open;
 use crate::sinks::test_servers::{Endpoint, Link, Server};
 
 static SERVER: LazyLock<Server> = LazyLock::new(|| Server::start(&["seaweedfs"]));
