@@ -42,7 +42,10 @@ impl IcebergSink {
             None => false,
         });
         let mut seen = BTreeSet::new();
-        for snapshot in Vec::from_iter(table.metadata.snapshots()) {
+        // The library has them in a hash map.
+        let mut snapshots = Vec::from_iter(table.metadata.snapshots());
+        snapshots.sort_by_key(|snapshot| snapshot.sequence_number());
+        for snapshot in snapshots {
             orphans.remove(base_name(snapshot.manifest_list()));
             for manifest in self.storage.manifests(Some(snapshot)).await? {
                 orphans.remove(base_name(&manifest.manifest_path));

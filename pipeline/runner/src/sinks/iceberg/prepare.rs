@@ -207,6 +207,7 @@ impl IcebergSink {
                     FormatVersion::V2,
                     initial_properties(),
                 )?;
+                let table = table.assign_uuid(random_uuid().parse().expect("it has 32 hex digits"));
                 self.catalog.create(&table.build()?.metadata).await?;
             }
             Some(inferred_for) => {
@@ -292,6 +293,13 @@ fn check_proposal(columns: &Schema, partition_by: &[PartitionField], table: Opti
         |name: &str| schema.field_by_name(name).is_some() && metadata.current_schema().field_by_name(name).is_none();
     let taken = metadata.partition_specs_iter().flat_map(|spec| spec.fields()).find(|field| is_new(&field.name));
     taken.map_or(Ok(()), |field| Err(format!("{} is the name of a partition field", field.name)))
+}
+
+/// Version 4. The library's own depends on the system's clock, and on the others that this process has made.
+fn random_uuid() -> String {
+    let high = braid_env::random::u64() & !0xf000 | 0x4000;
+    let low = braid_env::random::u64() >> 2 | 1 << 63;
+    format!("{high:016x}{low:016x}")
 }
 
 fn purpose(batch: &Batch) -> Purpose {
