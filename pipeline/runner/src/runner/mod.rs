@@ -11,6 +11,7 @@ pub mod memory;
 pub mod pipeline;
 pub mod rows;
 pub mod shard;
+mod sweep;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use braid_pipeline::{Delivery, Files, Resolutions, Spec};
 
 use super::Companion;
+use super::sweep::Sweeper;
 use crate::context::Context;
 use crate::sinks::{self, Leases, Sink};
 use crate::stall::Stall;
@@ -125,7 +126,7 @@ impl Pipeline {
             errors: spec.error_files.as_ref().map(|files| open(files, ERRORS)).transpose()?,
             stable_bounds: true,
             give_up: spec.retry_ms.map(|retry_ms| (retry_ms, data.step)),
-            companions: data.companions,
+            companions: [data.companions, vec![Arc::new(Sweeper)]].concat(),
         })
     }
 

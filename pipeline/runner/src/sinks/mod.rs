@@ -46,6 +46,11 @@ pub trait Sink: Send + Sync {
         Ok(Recovered::Lost)
     }
 
+    /// Deletes what was staged for batches that are no longer pending. It may run at any time, on any worker.
+    async fn sweep(&self, _leases: &dyn Leases) -> Result<(), Stall> {
+        Ok(())
+    }
+
     /// Where `recover` publishes this receipt's attempt, if an update has named another destination since.
     fn former_destination(&self, _receipt: &[u8]) -> Option<String> {
         None

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use self::layout::{Layout, Partition};
 use self::parquet::{Conversion, Table};
 use self::staging::{Staging, Upload};
-use super::{Prepared, Recovered, Sink};
+use super::{Leases, Prepared, Recovered, Sink};
 use crate::batch::{Attempt, Batch, BatchId};
 use crate::context::{Context, Platform};
 use crate::stall::Stall;
@@ -94,6 +94,10 @@ impl Sink for FileSink {
 
     async fn recover(&self, batch: BatchId, attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
         self.staging.recover(batch, attempt, receipt).await
+    }
+
+    async fn sweep(&self, leases: &dyn Leases) -> Result<(), Stall> {
+        self.staging.sweep(leases).await
     }
 
     fn former_destination(&self, receipt: &[u8]) -> Option<String> {

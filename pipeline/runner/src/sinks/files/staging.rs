@@ -18,7 +18,7 @@ use prost::Message;
 use super::store::{Location, Store, concurrently};
 use crate::batch::{Attempt, BatchId};
 use crate::context::Context;
-use crate::sinks::{Recovered, Transaction};
+use crate::sinks::{Leases, Recovered, Transaction};
 use crate::stall::Stall;
 
 /// A receipt goes through Raft with every batch. The keys of a larger one go to a manifest.
@@ -122,6 +122,29 @@ impl Staging {
         Ok(Recovered::Published)
     }
 
+    /// A batch is pending before its first file is staged. So the order of these steps shows that a file's batch is over:
+    /// 1. List the staged files.
+    /// 2. Read the leases, and find that the file's shard has no pending batch.
+    pub async fn sweep(&self, leases: &dyn Leases) -> Result<(), Stall> {
+        let directory = directory(&self.store.volume().await?);
+        let prefix = format!("{}-{}-", self.context.uid, self.output);
+        let mut names = self.store.list(&directory, &prefix).await?;
+        names.retain(|name| staged_by(name).is_some());
+        if names.is_empty() {
+            return Ok(());
+        }
+        let pass = self.context.pass;
+        let pending = leases.read().await?.into_iter().filter(|shard| shard.progress.pending.is_some());
+        let pending = Vec::from_iter(pending.map(|shard| BatchId::shard_prefix(shard.replay, pass, shard.index)));
+        names.retain(|name| {
+            let shard = name[prefix.len()..].split('_').next().unwrap_or_default();
+            // These leases say nothing about a later pass. Nobody will publish a batch of an earlier one.
+            let is_known = (0..=pass).any(|earlier| BatchId::is_in_pass(shard, earlier));
+            is_known && !pending.iter().any(|pending| shard.starts_with(pending))
+        });
+        delete_all(&self.store, &directory, &names).await
+    }
+
     pub fn former_destination(&self, receipt: &[u8]) -> Option<String> {
         let Location { url, endpoint, .. } =
             Receipt::read(receipt).ok().filter(|receipt| receipt.location != self.location)?.location;
@@ -145,8 +168,7 @@ impl Staging {
         let directory = directory(volume);
         let mut names = store.list(&directory, &self.shard_prefix(batch)).await?;
         names.retain(|name| staged_by(name).is_some_and(|attempt| attempt < than));
-        let keys: Vec<String> = names.iter().map(|name| format!("{directory}/{name}")).collect();
-        concurrently(0..keys.len(), |index| store.delete(&keys[index])).await.map(drop)
+        delete_all(store, &directory, &names).await
     }
 
     fn shard_prefix(&self, batch: BatchId) -> String {
@@ -253,6 +275,11 @@ impl Receipt {
     fn url(&self, key: &str) -> String {
         format!("{}/{key}", self.location.url.trim_end_matches('/'))
     }
+}
+
+async fn delete_all(store: &Store, directory: &str, names: &[String]) -> Result<(), Stall> {
+    let keys: Vec<String> = names.iter().map(|name| format!("{directory}/{name}")).collect();
+    concurrently(0..keys.len(), |index| store.delete(&keys[index])).await.map(drop)
 }
 
 fn directory(volume: &str) -> String {

@@ -7,6 +7,7 @@ mod keys;
 mod parquet;
 mod readers;
 mod s3;
+mod sweep;
 
 use std::fs;
 use std::ops::Range;
