@@ -44,18 +44,14 @@ enum Edge {
     Backlog,
     Tip,
     ReplayEnd,
-    /// Retention has removed this many records before the end.
-    ShardEnd {
-        expired: u64,
-    },
+    ShardEnd,
 }
 
 pub enum Next {
     /// Not empty. It has an aggregate whole or not at all.
     Batch(Vec<Record>),
-    ShardEnd {
-        expired: u64,
-    },
+    /// Retention has removed this many records between the last batch and the end.
+    ShardEnd { expired: u64 },
 }
 
 impl<'a> Buffer<'a> {
@@ -89,7 +85,7 @@ impl<'a> Buffer<'a> {
             let due = self.due();
             match (due, self.edge) {
                 (Some(due), _) if due <= Instant::now() => break,
-                (None, Edge::ShardEnd { expired }) => return Ok(Next::ShardEnd { expired }),
+                (None, Edge::ShardEnd) => return Ok(Next::ShardEnd { expired: self.missed }),
                 (None, Edge::ReplayEnd) => std::future::pending().await,
                 _ => {}
             }
@@ -139,6 +135,11 @@ impl<'a> Buffer<'a> {
         Ok(batch)
     }
 
+    /// Says that a batch has counted these records as expired, so that the shard's end does not count them again.
+    pub fn discount_missed(&mut self, counted: u64) {
+        self.missed = self.missed.saturating_sub(counted);
+    }
+
     /// An estimate of the memory that a record needs.
     pub fn cost(&self, record: &Record) -> u64 {
         let (rows, copied) = self.input.split.as_ref().map_or((1, 0), |splitter| splitter.measure(&record.data));
@@ -171,7 +172,7 @@ impl<'a> Buffer<'a> {
             self.first_offset.get_or_insert(first.sequence_number.offset.0.saturating_sub(missed));
         }
         self.edge = if read.end_of_shard {
-            Edge::ShardEnd { expired: self.missed }
+            Edge::ShardEnd
         } else if read.behind_latest.is_zero() {
             self.next_read = Instant::now() + READ_PAUSE_MAX.min(self.input.interval / 4);
             Edge::Tip

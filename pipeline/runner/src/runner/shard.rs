@@ -97,7 +97,8 @@ impl Shard<'_> {
         let mut buffer = Buffer::new(reader, &pipeline.input, memory, self.replay.then_some(until));
         if let Some((id, bytes)) = unfinished {
             let Some(records) = self.unless_recalled(buffer.reread(id.last, bytes)).await else { return Ok(()) };
-            self.write(id, bytes, records?, buffer.first_offset()).await?;
+            let expired = self.write(id, bytes, records?, buffer.first_offset()).await?;
+            buffer.discount_missed(expired);
         } else if self.failures > 0 && buffer.is_caught_up().await? {
             self.succeeded();
         }
@@ -114,8 +115,8 @@ impl Shard<'_> {
         Ok(())
     }
 
-    /// `start` is the offset at which the reader has started.
-    async fn write(&mut self, id: BatchId, bytes: u64, records: Vec<Record>, start: Option<u64>) -> Result<(), Stall> {
+    /// `start` is the offset at which the reader has started. Returns the number of the batch's records that have expired.
+    async fn write(&mut self, id: BatchId, bytes: u64, records: Vec<Record>, start: Option<u64>) -> Result<u64, Stall> {
         // Offsets have no gaps, so those that are missing have expired.
         let next = match self.lease.position() {
             Position::AfterSequence(after) => after.offset.0 + u64::from(!after.is_beginning()),
@@ -123,7 +124,8 @@ impl Shard<'_> {
         };
         let present = records.chunk_by(|a, b| a.sequence_number == b.sequence_number).count() as u64;
         let mut cut = Cut::new(id, bytes);
-        cut.expired = (id.last.offset.0 + 1 - next).saturating_sub(present);
+        let expired = (id.last.offset.0 + 1 - next).saturating_sub(present);
+        cut.expired = expired;
         if self.replay {
             rows::from_failures(self.runner, records, &mut cut).await?;
         } else {
@@ -131,7 +133,7 @@ impl Shard<'_> {
         }
         self.committer.write(cut).boxed().await?;
         self.succeeded();
-        Ok(())
+        Ok(expired)
     }
 
     fn succeeded(&mut self) {
