@@ -3,6 +3,7 @@
 //! See `docs/internals/simulator.md`.
 
 pub mod checkers;
+pub mod deliveries;
 pub mod director;
 pub mod executor;
 pub mod fault;

@@ -68,7 +68,7 @@ struct Subject {
     /// Plant a bug. `cargo sim mutants --list` lists them.
     #[arg(long)]
     bug: Option<String>,
-    /// What to run: mixed, small, swarm, reference, idle, elastic, keyed, tiered, or one kind of fault to run alone.
+    /// What to run: mixed, small, swarm, reference, idle, elastic, keyed, tiered, deliveries, or one kind of fault to run alone.
     #[arg(long, default_value_t = Profile::Mixed)]
     profile: Profile,
     /// Run the corpus's plan for this bug, which is planted only with `--bug`.
@@ -133,6 +133,9 @@ enum Command {
         seeds: u64,
         #[arg(long, default_value = "1")]
         from: String,
+        /// What to run [default: small and swarm in turn].
+        #[arg(long)]
+        profile: Option<Profile>,
     },
     /// Run seeds with a planted bug, and fail if no checker finds it.
     Canary,
@@ -161,6 +164,8 @@ enum Command {
         seeds: u64,
         #[arg(long)]
         from: u64,
+        #[arg(long)]
+        profile: Option<Profile>,
     },
 }
 
@@ -196,10 +201,12 @@ fn run(cli: Cli) -> Result<bool, String> {
         Some(Command::Corpus { quarter, jobs }) => {
             command::corpus::run(quarter.as_deref().map(command::run::number), jobs)?
         }
-        Some(Command::Determinism { seeds, from }) => command::determinism::run(command::run::number(&from), seeds),
+        Some(Command::Determinism { seeds, from, profile }) => {
+            command::determinism::run(command::run::number(&from), seeds, profile)
+        }
         Some(Command::Week { seed, tiered }) => command::week::run(seed, tiered),
         Some(Command::Scale { nodes, shards }) => command::scale::run(&nodes, shards)?,
         Some(Command::Canary) => command::mutants::canary()?,
-        Some(Command::Fingerprints { seeds, from }) => command::determinism::print(from, seeds),
+        Some(Command::Fingerprints { seeds, from, profile }) => command::determinism::print(from, seeds, profile),
     })
 }

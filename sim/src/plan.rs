@@ -15,6 +15,7 @@ use braid_probe::Mark;
 use serde::{Deserialize, Serialize};
 
 pub use self::small::Feature;
+use crate::deliveries::DeliveryPlan;
 use crate::director::apply::ApplyPace;
 use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
 use crate::rng::Rng;
@@ -23,6 +24,9 @@ use crate::world::Topology;
 
 /// In the mixed profile, every Nth seed is the swarm's. Those still take about a third of the time.
 const SWARM_EVERY: u64 = 25;
+
+/// The share of small worlds that have a delivery, per mille.
+const DELIVERIES_PER_MILLE: u64 = 120;
 
 /// How a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +89,9 @@ pub struct Plan {
     pub faults: Vec<Scheduled>,
     pub triggers: Vec<Arming>,
     pub workload: WorkloadSpec,
+    /// Only in a small world with [`Feature::Deliveries`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivery: Option<DeliveryPlan>,
 }
 
 /// The purpose for which a plan is drawn.
@@ -107,6 +114,8 @@ pub enum Profile {
     Keyed,
     /// As `Swarm`, but records always move to an object store.
     Tiered,
+    /// As `Small`, but workers always deliver a stream.
+    Deliveries,
     /// As `Swarm`, but with faults of one kind only.
     Only(Kind),
 }
@@ -135,6 +144,7 @@ impl fmt::Display for Profile {
             Profile::Elastic => "elastic",
             Profile::Keyed => "keyed",
             Profile::Tiered => "tiered",
+            Profile::Deliveries => "deliveries",
             Profile::Only(kind) => kind.name(),
         })
     }
@@ -153,13 +163,14 @@ impl FromStr for Profile {
             Profile::Elastic,
             Profile::Keyed,
             Profile::Tiered,
+            Profile::Deliveries,
         ]
         .into_iter();
         let mut known = known.chain(Kind::ALL.iter().copied().map(Profile::Only));
         known.find(|it| it.to_string() == text).ok_or_else(|| {
             let kinds: Vec<String> = Kind::ALL.iter().map(|kind| format!("  {}", kind.name())).collect();
             format!(
-                "mixed, small, swarm, reference, idle, elastic, keyed, tiered, or one kind of fault:\n{}",
+                "mixed, small, swarm, reference, idle, elastic, keyed, tiered, deliveries, or one kind of fault:\n{}",
                 kinds.join("\n")
             )
         })
@@ -171,6 +182,10 @@ impl Plan {
     pub fn draw(seed: u64, profile: Profile) -> Plan {
         match profile {
             Profile::Mixed if seed.is_multiple_of(SWARM_EVERY) => Plan::draw_large(seed, Profile::Swarm),
+            Profile::Deliveries => Plan::draw_delivery(seed),
+            Profile::Mixed | Profile::Small if Rng::of(seed, "has a delivery").chance(DELIVERIES_PER_MILLE) => {
+                Plan::draw_delivery(seed)
+            }
             Profile::Mixed | Profile::Small => Plan::draw_small(seed),
             _ => Plan::draw_large(seed, profile),
         }
@@ -222,6 +237,7 @@ impl Plan {
             unlucky_zone,
             faults: Vec::new(),
             triggers: Vec::new(),
+            delivery: None,
             workload: match profile {
                 Profile::Reference => WorkloadSpec::reference(rng.u64()),
                 Profile::Idle => WorkloadSpec::default(),
@@ -567,6 +583,9 @@ impl fmt::Display for Plan {
         )?;
         if self.is_small() {
             writeln!(f, "features  {:?}", self.features)?;
+        }
+        if let Some(delivery) = &self.delivery {
+            writeln!(f, "delivery  {delivery:?}")?;
         }
         if t.mixed_timeouts {
             writeln!(f, "settings  every second node has a shorter election timeout")?;

@@ -8,6 +8,7 @@
 //! counters for each thread.
 
 mod aftermath;
+mod deliveries;
 mod objects;
 mod teardown;
 mod tenancy;
@@ -385,6 +386,9 @@ impl Run {
         director.start_all();
         task::spawn(director.clone().watch());
         self.clients.spawn(|| director.clone().replace(connect));
+        if let Some(plan) = &self.plan.delivery {
+            return self.deliver(plan.clone(), duration).await;
+        }
         let working = self.start_workload(duration);
         if self.plan.topology.upgraded && !self.plan.topology.stays_older {
             self.start_upgrade(duration);

@@ -24,6 +24,8 @@ pub enum Teller {
     Node(u64),
     /// A client's machine.
     Clients,
+    /// A worker.
+    Worker(usize),
 }
 
 impl fmt::Display for Teller {
@@ -32,6 +34,7 @@ impl fmt::Display for Teller {
             Teller::Simulator => f.write_str("sim"),
             Teller::Node(number) => write!(f, "n{number}"),
             Teller::Clients => f.write_str("cli"),
+            Teller::Worker(index) => write!(f, "w{index}"),
         }
     }
 }

@@ -151,6 +151,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     (
         "braid-sim",
         &[
+            "braid-runner",
             "braid-backup",
             "braid-health",
             "braid-pipeline",

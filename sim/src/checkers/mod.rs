@@ -21,6 +21,7 @@ pub mod bucket;
 pub mod cleanup;
 mod commits;
 pub mod counters;
+pub mod deliveries;
 pub mod durable;
 mod effects;
 mod fencing;
@@ -254,6 +255,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (settings::NAME, settings::PROMISE),
     (levels::NAME, levels::PROMISE),
     (bucket::NAME, bucket::PROMISE),
+    (deliveries::NAME, deliveries::PROMISE),
     (rest::NAME, rest::PROMISE),
     (availability::NAME, availability::PROMISE),
     (verdict::NAME, verdict::PROMISE),

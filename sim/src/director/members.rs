@@ -51,12 +51,14 @@ impl Director {
         }
     }
 
-    fn note_trouble(&self, what: &str) {
+    /// Adds an event to the story, and to the counts of faults.
+    pub fn note_trouble(&self, what: &str) {
         self.tell(what);
         *self.state().triggered.entry(what.into()).or_default() += 1;
     }
 
-    async fn cut_off(&self, machines: &[HostId], for_ms: u64) {
+    /// Cuts clients' machines off from all nodes, but not beyond the end of the run's faults.
+    pub async fn cut_off(&self, machines: &[HostId], for_ms: u64) {
         let links: Vec<_> = machines.iter().flat_map(|machine| self.to_nodes(*machine)).collect();
         let cut = self.begin_change(&links, Change::Cut);
         self.go_on_for(for_ms).await;

@@ -13,6 +13,7 @@ use braid_stream::Level;
 use serde::{Deserialize, Serialize};
 
 use super::{DiskPace, Ending, Plan, Profile};
+use crate::deliveries::DeliveryPlan;
 use crate::director::apply::ApplyPace;
 use crate::fault::{Arming, Blast, Effect, Fault, Kind, Scheduled, Trigger};
 use crate::rng::Rng;
@@ -65,9 +66,12 @@ pub enum Feature {
     Healing,
     /// Zones have spare nodes. An operator drains nodes, rebalances, and may replace one.
     ReplicaMoves,
+    /// Workers deliver a stream. No other feature joins it, because their leases need a much longer run.
+    Deliveries,
 }
 
 impl Feature {
+    /// The features that a seed may combine.
     pub const ALL: &[Feature] = &[
         Feature::Compaction,
         Feature::Trimming,
@@ -85,6 +89,7 @@ impl Feature {
         match self {
             Feature::Tiering => Level::TIERS,
             Feature::Migrations => Level::SLOTS,
+            Feature::Deliveries => Level::SOURCES,
             Feature::ShardMoves | Feature::Healing | Feature::ReplicaMoves => Level::EXTENTS,
             Feature::Compaction | Feature::Trimming | Feature::Resharding | Feature::Fencing => Level::FENCING,
         }
@@ -104,6 +109,7 @@ impl Feature {
                 &[Mark::SlotsFrozen, Mark::SlotsImported, Mark::MigrationCommitted, Mark::SlotsReleased]
             }
             Feature::Fencing => &[Mark::AppliedOpenProducer, Mark::ProducerFenced],
+            Feature::Deliveries => &[Mark::AppliedOpenProducer, Mark::ParentsSealed, Mark::ChildrenOpen],
             Feature::Healing => &[Mark::NodeEvacuated, Mark::MoveBegun, Mark::VotersChanged, Mark::MoveEnded],
             Feature::ReplicaMoves => &[Mark::MoveBegun, Mark::VotersChanged, Mark::MoveEnded, Mark::GroupRenamed],
         }
@@ -146,6 +152,22 @@ impl Plan {
         if plan.features.contains(&Feature::Compaction) && rng.chance(700) {
             plan.let_followers_lag(&mut rng);
         }
+        plan
+    }
+
+    pub(super) fn draw_delivery(seed: u64) -> Plan {
+        let mut rng = Rng::of(seed, "delivery");
+        let mut plan = Plan::draw(seed, Profile::Idle);
+        plan.features = [Feature::Deliveries].into();
+        plan.delivery = Some(DeliveryPlan::draw(&mut rng));
+        plan.topology = Topology { retention_floor_ms: 1_000, trim_every_ms: 1_000, ..plan.topology };
+        plan.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
+        plan.ending = Ending::Healed;
+        // Long enough for a worker to lose its lease, and to wake up after that.
+        plan.duration_ms = rng.within(20_000..=30_000);
+        plan.faults = (0..rng.within(0..=4)).map(|_| plan.draw_short_fault(&mut rng)).collect();
+        plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
+        plan.triggers = (0..rng.within(0..=2)).map(|_| plan.draw_short_trigger(&mut rng)).collect();
         plan
     }
 

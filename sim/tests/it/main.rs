@@ -1,6 +1,7 @@
 //! Whole simulated runs, and their machines.
 
 mod calm;
+mod deliveries;
 mod failover;
 mod founding;
 mod healing;

@@ -116,7 +116,7 @@ impl WorkloadSpec {
                 let drawn = draw_writer(dice, client);
                 self.writers.push(WriterSpec { sizes, pace: PACE, batch_max: 2, lanes: 1, ..drawn });
             }
-            Feature::Healing | Feature::ReplicaMoves | Feature::Trimming => {}
+            Feature::Healing | Feature::ReplicaMoves | Feature::Trimming | Feature::Deliveries => {}
         }
     }
 
