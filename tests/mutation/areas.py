@@ -4,7 +4,9 @@ from workspace import Sources
 
 ALL = ".*"
 
-AREAS: dict[str, Sources] = {
+Areas = dict[str, Sources]
+
+NODE: Areas = {
     "compaction": {
         "core/log/src/hollow.rs": ALL,
         "core/log/src/pack.rs": ALL,
@@ -72,3 +74,21 @@ AREAS: dict[str, Sources] = {
         "node/src/service/write/producers.rs": ALL,
     },
 }
+
+RUNNER: Areas = {
+    "protocol": {
+        "pipeline/runner/src/runner/commit/*.rs": ALL,
+        "pipeline/runner/src/runner/error_stream.rs": ALL,
+        "pipeline/runner/src/runner/ledger.rs": ALL,
+        "pipeline/runner/src/runner/shard.rs": ALL,
+    },
+    "files": {"pipeline/runner/src/sinks/files/staging.rs": ALL},
+    "Iceberg": {
+        "pipeline/runner/src/sinks/iceberg/positions.rs": ALL,
+        "pipeline/runner/src/sinks/iceberg/publish.rs": ALL,
+    },
+}
+
+# By the value of `--code`: its areas, and the simulator's profile that runs them.
+CODE: dict[str, Areas] = {"node": NODE, "runner": RUNNER}
+PROFILES = {"node": "mixed", "runner": "deliveries"}

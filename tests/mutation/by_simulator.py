@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from areas import AREAS
+from areas import CODE
 from mutants import Mutant
 from seeds import Run, Simulator
 from workspace import Workspace, expand
@@ -44,9 +44,9 @@ class Verdict:
         return f"{self.mutant.name}\n    SURVIVED: {self.reaching_seeds} of {self.seeds} seeds reached it"
 
 
-def build() -> tuple[Path, list[Mutant]]:
+def build(code: str) -> tuple[Path, list[Mutant]]:
     """Returns the simulator, and the mutants that it has."""
-    workspace = Workspace("simulator", {glob: names for area in AREAS.values() for glob, names in area.items()})
+    workspace = Workspace("simulator", {glob: names for area in CODE[code].values() for glob, names in area.items()})
     programs = workspace.build(BUILD.split())
     return next(program for program in programs if program.name == "braid-sim"), workspace.mutants
 
@@ -112,12 +112,12 @@ def run_mutated(simulator: Simulator, mutant: Mutant, unmutated: Run, cpu_second
     return run
 
 
-def report_reach(mutants: list[Mutant], unmutated: list[Run], file: Path) -> None:
+def report_reach(code: str, mutants: list[Mutant], unmutated: list[Run], file: Path) -> None:
     """Prints a summary by area, and writes to `file` how many seeds reach each mutant."""
     seeds = Counter(mutant for run in unmutated for mutant in run.reached)
     file.write_text("".join(f"{seeds[mutant.id]:4} {mutant.id:4} {mutant.name}\n" for mutant in mutants))
     print(f"{len(unmutated)} seeds from {unmutated[0].seed} pass without a mutant, and reach (see {file}):")
-    for area, sources in AREAS.items():
+    for area, sources in CODE[code].items():
         paths = expand(sources)
         in_area = [mutant for mutant in mutants if mutant.path in paths]
         reached = sum(1 for mutant in in_area if seeds[mutant.id] > 0)
