@@ -112,7 +112,7 @@ impl Catalog {
         at_ms: u64,
     ) -> Result<(UsedStream, UsedStream), CatalogError> {
         let (source, owns_errors) = (&create.source, create.error_stream.is_none());
-        let errors = create.error_stream.clone().unwrap_or_else(|| key.own_error_stream(source));
+        let errors = create.error_stream.clone().unwrap_or_else(|| self.name_error_stream(key, source));
         self.check_usable(key, source, create.owns_source)?;
         self.check_usable(key, &errors, owns_errors)?;
         let settings = self.settings();
@@ -142,6 +142,13 @@ impl Catalog {
         let used =
             |name: &StreamName, is_managed| UsedStream { id: self.names()[name], name: name.clone(), is_managed };
         Ok((used(source, create.owns_source), used(&errors, owns_errors)))
+    }
+
+    /// Resources of different kinds may have the same name and source.
+    fn name_error_stream(&self, key: &ResourceKey, source: &StreamName) -> StreamName {
+        let usual = key.own_error_stream(source);
+        let is_taken = self.level() >= Level::COPIES && self.owner_of_errors(&usual).is_some();
+        if is_taken { key.error_stream_with_kind(source) } else { usual }
     }
 
     fn existing_stream(&self, key: &ResourceKey, name: &StreamName) -> Result<UsedStream, CatalogError> {

@@ -68,7 +68,11 @@ async fn streams_and_consumer_groups_come_and_go_with_their_resource() {
     let lake = deliveries.create("lake", new(delivery("clicks", URL))).await.unwrap();
     let errors = client.wait_active("clicks.lake.errors").await.unwrap();
     assert!(errors.encrypted && errors.retention == Duration::from_secs(7 * 86_400) && lake.denied.is_none());
-    refused(triggers.create("lake", new(trigger("clicks", ""))).await, Reason::StreamExists, "clicks.lake.errors");
+    let namesake = triggers.create("lake", new(trigger("clicks", ""))).await.unwrap();
+    assert_eq!(namesake.error_stream, "clicks.lake.trigger.errors");
+    triggers.delete("lake").await.unwrap();
+    create_streams(&client, &["clicks.mine.errors"]).await;
+    refused(triggers.create("mine", new(trigger("clicks", ""))).await, Reason::StreamExists, "clicks.mine.errors");
 
     let direct = || new(Delivery { direct_put: true, ..delivery("own", URL) });
     deliveries.create("direct", direct()).await.unwrap();

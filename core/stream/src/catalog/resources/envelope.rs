@@ -120,6 +120,11 @@ impl ResourceKey {
         self.stream(&format!("{}.{}", source.local(), self.name.local()), ".errors")
     }
 
+    /// `SOURCE.NAME.KIND.errors`
+    pub(super) fn error_stream_with_kind(&self, source: &StreamName) -> StreamName {
+        self.stream(&format!("{}.{}", source.local(), self.name.local()), &format!(".{}.errors", self.kind))
+    }
+
     /// `braid.KIND.NAME.UID`
     pub fn consumer_group(&self, uid: ResourceUid) -> ConsumerName {
         let name = shortened(&format!("{GROUP_PREFIX}{}.{}", self.kind, self.name.local()), &format!(".{uid}"));
