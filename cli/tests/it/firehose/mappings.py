@@ -1,5 +1,6 @@
 """Lambda's event source mappings."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cluster import equal, refused
@@ -37,6 +38,18 @@ def test_the_life_of_a_mapping(fixture):
     assert uuid in fixture.shell("braid trigger list")
     client.delete_event_source_mapping(UUID=uuid)
     refused(NOT_FOUND, client.get_event_source_mapping, UUID=uuid)
+
+
+def test_simultaneous_calls_make_one_mapping(fixture):
+    client, stream = fixture.client("lambda"), fixture.stream("raced")
+    request = {"FunctionName": "shout", "EventSourceArn": stream, "StartingPosition": "LATEST", "Enabled": False}
+    with ThreadPoolExecutor(6) as pool:
+        calls = [pool.submit(client.create_event_source_mapping, **request) for _ in range(6)]
+    codes = [call.exception().response["Error"]["Code"] for call in calls if call.exception()]
+    equal(codes, ["ResourceConflictException"] * 5)
+    (listed,) = client.list_event_source_mappings(EventSourceArn=stream)["EventSourceMappings"]
+    equal([call.result()["UUID"] for call in calls if not call.exception()], [listed["UUID"]])
+    client.delete_event_source_mapping(UUID=listed["UUID"])
 
 
 def test_what_a_mapping_refuses(fixture):

@@ -89,8 +89,7 @@ impl LambdaCall<'_> {
             mapping::spec(view).is_ok_and(|other| (&other.stream, &other.handler) == (&spec.stream, &spec.handler))
         };
         if let Some(twin) = self.page("", 1, is_twin).await?.0.first() {
-            let text = format!("This stream and function already have the mapping with UUID {}.", mapping::uuid(twin));
-            return Err(Fault::new(FaultKind::ConcurrentModification, text));
+            return Err(conflict(twin));
         }
         let new = NewResource {
             spec: spec.encode_to_vec().into(),
@@ -98,10 +97,16 @@ impl LambdaCall<'_> {
             paused: enabled == Some(false),
             ..NewResource::default()
         };
-        mapping::describe(
-            &self.api.service.resources.create_resource(&self.call, &key, new).await.map_err(fault)?,
-            &self.caller,
-        )
+        let resources = &self.api.service.resources;
+        let created = resources.create_resource(&self.call, &key, new).await.map_err(fault)?;
+        // Simultaneous calls all get here. The ids of error streams order those of one millisecond.
+        let age = |view: &ResourceView| (view.resource.created_ms, view.resource.errors.id);
+        let is_older_twin = |view: &ResourceView| view.key != key && is_twin(view) && age(view) <= age(&created);
+        if let Some(twin) = self.page("", 1, is_older_twin).await?.0.first() {
+            resources.delete_resource(&self.call, &key).await.map_err(fault)?;
+            return Err(conflict(twin));
+        }
+        mapping::describe(&created, &self.caller)
     }
 
     async fn update(&self, mut view: ResourceView) -> Result<Value, Fault> {
@@ -193,6 +198,11 @@ impl LambdaCall<'_> {
             AuthorizationError::Unresolved(error) => fault(error),
         })
     }
+}
+
+fn conflict(twin: &ResourceView) -> Fault {
+    let text = format!("This stream and function already have the mapping with UUID {}.", mapping::uuid(twin));
+    Fault::new(FaultKind::ConcurrentModification, text)
 }
 
 fn read_tags(request: &Member) -> Result<BTreeMap<String, String>, Fault> {
