@@ -40,7 +40,7 @@ impl Supervisor {
         self.runners.values().map(|runner| runner.report(&self.name)).collect()
     }
 
-    /// Returns the resources that may run. `None` if the cluster does not respond, and its last response is still valid.
+    /// Returns all resources. `None` if the cluster does not respond, and its last response is still valid.
     pub async fn heartbeat(&mut self, reports: Vec<WorkerReport>) -> Option<Vec<Assignment>> {
         let response = match timeout(ASSIGNMENT_LIFETIME, self.client.worker_heartbeat(&self.name, reports)).await {
             Ok(response) => response.map_err(Stall::from),
@@ -48,21 +48,21 @@ impl Supervisor {
         };
         log_change(&mut self.cluster_problem, response.as_ref().err().cloned(), "waiting for the cluster");
         metrics::gauge!("braid_worker_buffered_bytes").set(self.buffers.used() as f64);
-        let Ok(mut assignments) = response else {
+        let Ok(assignments) = response else {
             return (self.heard.elapsed() >= ASSIGNMENT_LIFETIME).then(Vec::new);
         };
         self.heard = Instant::now();
-        assignments.retain(|Assignment { resource, .. }| !resource.paused && resource.denied.is_none());
         Some(assignments)
     }
 
-    /// Stops the runners of other resources and versions. Spawns `run` for each of these that has no runner.
+    /// Stops the runners of other resources and versions. Spawns `run` for each of these that may run, and has no runner.
     pub fn reconcile<W>(
         &mut self,
-        assignments: Vec<Assignment>,
+        mut assignments: Vec<Assignment>,
         worker: &Arc<W>,
         run: fn(Assigned<W>) -> BoxFuture<'static, ()>,
     ) {
+        assignments.retain(may_run);
         let wanted: BTreeMap<&String, u64> =
             assignments.iter().map(|Assignment { resource, .. }| (&resource.uid, resource.version)).collect();
         self.runners.retain(|uid, runner| {
@@ -92,6 +92,10 @@ impl Supervisor {
         // Withdraws the reports, which would otherwise expire by themselves.
         let _ = timeout(HEARTBEAT_INTERVAL, self.client.worker_heartbeat(&self.name, Vec::new())).await;
     }
+}
+
+pub fn may_run(Assignment { resource, .. }: &Assignment) -> bool {
+    !resource.paused && resource.denied.is_none()
 }
 
 /// Logs a lasting problem once.

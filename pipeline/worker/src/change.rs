@@ -6,13 +6,11 @@
 use std::borrow::Cow;
 
 use braid_pipeline::TableName;
+use braid_pipeline::change::UNCHANGED;
 use braid_schema::json::{self, Text};
 use serde::Deserialize;
 
 use crate::batch::Row;
-
-/// The JSON that stands for a large value which an update has left unchanged.
-pub const UNCHANGED: &str = r#""__debezium_unavailable_value""#;
 
 pub struct Change<'a> {
     pub operation: Operation,
@@ -47,7 +45,7 @@ pub struct Envelope<'a> {
 pub struct Origin<'a> {
     #[serde(borrow)]
     schema: Text<'a>,
-    table: Text<'a>,
+    pub table: Text<'a>,
     #[serde(default)]
     key: Vec<Text<'a>>,
     /// Of the source.
@@ -100,16 +98,27 @@ impl<'a> Change<'a> {
 }
 
 /// Arrival times never go back within a shard, or from a parent to its child, which also has the higher index. A source's numbers
-/// begin at its creation time in µs, so they follow all earlier records.
+/// follow the time in µs, so they fall into place among plain records.
 fn version(row: &Row, number: Option<u64>) -> String {
     let (time, position, output) =
         (number.unwrap_or(row.arrival_ms * 1000), row.id.sequence_number, row.id.output.unwrap_or(0));
     format!("{time:016x}{:08x}{:016x}{:08x}{output:08x}", position.shard_index, position.offset.0, row.id.sub_sequence)
 }
 
-pub fn is_of_other_table(record: &[u8], wanted: &TableName) -> bool {
-    serde_json::from_slice(record)
-        .is_ok_and(|Envelope { source, .. }| source.table.0 != wanted.table || source.schema.0 != wanted.schema)
+impl Origin<'_> {
+    pub fn is_of(&self, name: &TableName) -> bool {
+        self.table.0 == name.table && self.schema.0 == name.schema
+    }
+}
+
+/// The command that reloads these tables of a source, or all if there are none.
+pub fn reload_command(source: &str, tables: impl IntoIterator<Item = String>) -> String {
+    let mut command = format!("braid source resolve {source} --reload");
+    for table in tables {
+        let word = if table.contains('"') { format!("'{}'", table.replace('\'', r"'\''")) } else { table };
+        command.extend([" --table ", &word]);
+    }
+    command
 }
 
 #[cfg(test)]

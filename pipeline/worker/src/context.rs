@@ -10,8 +10,10 @@ use braid_runner::sinks::files::store::{Location, Store};
 use crate::config::Config;
 use crate::egress::Egress;
 use crate::functions::Functions;
+use crate::peers::Peers;
 use crate::sinks::catalog::HttpCatalog;
 use crate::sinks::files::open_store;
+use crate::sinks::postgres::Pools;
 use crate::stall::Stall;
 
 pub type Context = braid_runner::context::Context<Worker>;
@@ -20,6 +22,8 @@ pub struct Worker {
     pub config: Config,
     pub egress: Egress,
     pub functions: Functions,
+    pub peers: Peers,
+    pub pools: Pools,
     capacity: Capacity,
     window_bytes: AtomicU64,
 }
@@ -34,7 +38,15 @@ impl Worker {
     pub fn new(config: Config) -> Result<Worker, Stall> {
         let capacity = Capacity::new(config.memory_bytes, config.cores());
         let (egress, functions) = (Egress::new(&config)?, Functions::new(&config));
-        Ok(Worker { egress, functions, capacity, window_bytes: 0.into(), config })
+        Ok(Worker {
+            egress,
+            functions,
+            peers: Peers::default(),
+            pools: Pools::default(),
+            capacity,
+            window_bytes: 0.into(),
+            config,
+        })
     }
 
     pub fn window_memory(&self) -> WindowMemory<'_> {

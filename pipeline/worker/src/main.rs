@@ -13,6 +13,7 @@ mod config;
 mod context;
 mod egress;
 mod functions;
+mod peers;
 mod runner;
 mod service;
 mod sinks;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use braid_client::{Assignment, Client, ErrorKind, Resource, WorkerReport};
 use braid_pipeline::{Query, Spec};
-use braid_runner::supervisor::{HEARTBEAT_INTERVAL, Supervisor, log_change};
+use braid_runner::supervisor::{HEARTBEAT_INTERVAL, Supervisor, log_change, may_run};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::info;
@@ -45,6 +45,8 @@ impl Service {
             log_change(&mut config_problem, reloaded.err(), "the old configuration stays");
             let reports = reports(supervisor, config_problem.as_ref());
             if let Some(mut assignments) = supervisor.heartbeat(reports).await {
+                self.worker.peers.replace(&assignments);
+                assignments.retain(may_run);
                 let resources = assignments.iter().map(|assignment| &assignment.resource);
                 self.queries.send_replace(resources.filter(|resource| resource.kind == Query::KIND).cloned().collect());
                 assignments.retain(|Assignment { resource, .. }| !self.yielded.borrow().contains(&resource.uid));

@@ -24,6 +24,8 @@ pub enum Part {
     Reload,
     /// The periodic work on an Iceberg table, or on a source's tables.
     Maintenance,
+    /// The end of a reload in a database copy.
+    Barrier,
     ConsumerGroup {
         replay: bool,
     },

@@ -1,5 +1,7 @@
 //! Chooses the runner for a resource's kind. That of deliveries, channels and triggers is in `braid-runner`.
 
+mod barrier;
+mod copy;
 mod election;
 pub mod pipeline;
 pub mod query;

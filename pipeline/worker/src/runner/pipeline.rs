@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use braid_client::Resource;
-use braid_pipeline::{Delivery, Destination, Spec, Trigger, limits};
+use braid_pipeline::{Delivery, Destination, Postgres, Spec, Trigger, limits};
 pub use braid_runner::runner::pipeline::decode;
 use braid_runner::runner::pipeline::{DataOutput, Input, Pipeline};
 use braid_runner::runner::{Companion, Runner};
 use braid_runner::sinks::Leases;
 
+use super::copy::CopyMaintenance;
 use super::reload;
 use crate::context::Context;
 use crate::sinks;
@@ -39,11 +40,7 @@ pub fn open(context: &Context, resource: &Resource, leases: Arc<dyn Leases>) -> 
 fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
     let data = match spec.destination.as_ref().expect("the spec is checked") {
         Destination::Files(files) => DataOutput::files(&context.to_dyn(), spec, files, leases)?,
-        Destination::Postgres(table) => {
-            let sink = sinks::postgres::open(context, table, spec.upsert_key())?;
-            let reload = Arc::new(GapReload(sink.clone()));
-            DataOutput { companions: vec![reload], ..DataOutput::new(sink, "postgres-failed") }
-        }
+        Destination::Postgres(table) => postgres(context, spec, table)?,
         Destination::OpenSearch(index) => DataOutput::new(
             sinks::opensearch::open(context, index, spec.upsert_key())?,
             "AmazonOpenSearchService-failed",
@@ -51,6 +48,22 @@ fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Resu
         Destination::Http(http) => DataOutput::new(sinks::http::open(context, http)?, "http-endpoint-failed"),
     };
     Pipeline::delivery(&context.to_dyn(), spec, data, Box::new(Transforms::open(context, spec)?))
+}
+
+fn postgres(context: &Context, spec: &Delivery, table: &Postgres) -> Result<DataOutput, Stall> {
+    let sink = match &spec.copy {
+        Some(copy) => sinks::postgres::open_copy(context, table, copy)?,
+        None => sinks::postgres::open(context, table, spec.upsert_key())?,
+    };
+    let mut companions: Vec<Arc<dyn Companion>> = vec![Arc::new(GapReload(sink.clone()))];
+    if spec.copy.is_some() {
+        companions.push(Arc::new(CopyMaintenance {
+            sink: sink.clone(),
+            spec: spec.clone(),
+            worker: context.worker.clone(),
+        }));
+    }
+    Ok(DataOutput { companions, ..DataOutput::new(sink, "postgres-failed") })
 }
 
 fn trigger(context: &Context, spec: &Trigger) -> Result<Pipeline, Stall> {

@@ -2,6 +2,7 @@
 
 mod function;
 pub mod jq;
+mod table_filter;
 #[cfg(test)]
 mod tests;
 
@@ -9,19 +10,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use braid_pipeline::{Delivery, Destination, Format, TableName};
+use braid_pipeline::{Delivery, Destination, Format};
 use braid_runner::transforms::{Transform, TransformOutput, decode, fanout};
 use braid_schema::Decoder;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use crate::batch::{Rejection, Row, RowId};
-use crate::change;
 use crate::context::{Context, Worker};
 use crate::stall::Stall;
 use fanout::{Alignment, Ambiguous, Digest, Fanout, Selected};
 use function::FunctionTransform;
 use jq::{Jq, Outputs};
+use table_filter::TableFilter;
 
 /// Firehose's name for a failure of any of these steps.
 const STEP: &str = "processing-failed";
@@ -30,8 +31,7 @@ const AMBIGUOUS: &str = "jq made several outputs of this record, and the replay 
     before, in the same order, and replay with --by-position";
 
 pub struct Transforms {
-    /// Change events of other tables are filtered.
-    source_table: Option<(TableName, Arc<Worker>)>,
+    table_filter: Option<TableFilter>,
     decoder: Option<(Arc<Decoder>, Arc<Worker>)>,
     jq: Option<Jq>,
     jq_digest: Digest,
@@ -58,10 +58,7 @@ impl Transforms {
         let writes_text = matches!(&spec.destination, Some(Destination::Files(files)) if matches!(files.format(), Format::Raw | Format::Lines));
         Ok(Transforms {
             decoder: decode::decoder(spec)?.map(|decoder| (decoder.into(), context.worker.clone())),
-            source_table: spec
-                .upsert
-                .as_ref()
-                .and_then(|upsert| Some((TableName::parse(&upsert.source_table).ok()?, context.worker.clone()))),
+            table_filter: TableFilter::new(context, spec),
             jq: jq(&spec.jq, writes_text),
             jq_digest: fanout::digest(spec.jq.as_bytes()),
             function: spec
@@ -75,6 +72,7 @@ impl Transforms {
     }
 
     pub async fn check(&self) -> Result<(), Stall> {
+        self.table_filter.as_ref().map_or(Ok(()), TableFilter::check)?;
         for jq in self.jq.iter().chain(&self.partition_query) {
             jq.run::<Row>(&[], |row| &row.data, |_, _| {}).await?;
         }
@@ -86,8 +84,8 @@ impl Transforms {
 
     pub async fn apply(&self, rows: Vec<Row>) -> Result<Transformed, Stall> {
         let mut result = Transformed { rows, ..Transformed::default() };
-        if let Some((table, worker)) = self.source_table.clone() {
-            result = worker.compute(move || result.keep_changes_of(&table)).await;
+        if let Some(filter) = &self.table_filter {
+            result = filter.apply(result).await?;
         }
         if let Some((decoder, worker)) = &self.decoder {
             let (rows, decoder) = (result.next_step(self.output_bytes_max), decoder.clone());
@@ -137,11 +135,6 @@ impl Transformed {
         if self.take_room(&row, size_of::<Row>() + row.data.len() + values) {
             self.rows.push(row);
         }
-    }
-
-    fn keep_changes_of(mut self, table: &TableName) -> Transformed {
-        self.filtered += self.rows.extract_if(.., |row| change::is_of_other_table(&row.data, table)).count() as u64;
-        self
     }
 
     fn keep_decoded(mut self, decoder: &Decoder, rows: Vec<Row>) -> Transformed {

@@ -27,7 +27,8 @@ use crate::batch::{BatchId, RowId};
 use crate::sinks::postgres::{Gap, GapTransaction, PostgresSink};
 use crate::stall::Stall;
 use failed::Failed;
-use shards::{Shards, Source};
+pub use shards::Shards;
+use shards::Source;
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// Each shard that waits asks for a survey whenever it tries again.

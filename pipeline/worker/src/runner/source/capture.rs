@@ -1,26 +1,27 @@
-//! One attempt to run a source: makes the database and the checkpoint match the spec, reads the missing snapshots, and follows
-//! the changes.
+//! One attempt to run a source: makes the database and the checkpoint match the spec, and follows the changes. Whenever the
+//! tables need it, it stops at a synchronization point.
 //!
 //! Invariant: changes are skipped only after an operator's resolution.
 
 use std::time::Duration;
 
-use braid_client::ShardLease;
+use braid_client::{Position, ShardLease};
 use braid_env::time::wall_ms;
-use braid_pipeline::{SourceProgress, SourceTable, TableDefinitions, TableName};
-use braid_stream::limits::RESOURCE_STATE_BYTES_MAX;
+use braid_pipeline::{SourceProgress, SourceTable, TableDefinitions, TableName, Verification};
 use futures_util::FutureExt;
 use postgres_protocol::escape::escape_identifier;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::catalog::{Publication, Server, Table};
 use super::connection::{Connection, Mode};
-use super::event::Relation;
 use super::output::Output;
-use super::pgoutput::Column;
 use super::slot::{Slot, System, VerifyError, lost};
-use super::{SourceRunner, changes, snapshot};
+use super::tables::{Plan, Planner, Problem, UNBOUND, restart_snapshot};
+use super::transcoder::Transcoder;
+use super::{SourceRunner, changes, synchronization};
+use crate::change::reload_command;
 use crate::runner::health::Part;
 use crate::sinks::postgres::hash;
 use crate::stall::Stall;
@@ -32,10 +33,19 @@ pub struct Capture<'a> {
     pub output: Output<'a>,
     /// For all queries beside the snapshot.
     pub sql: Connection,
-    /// As in the spec. After the set-up, the checkpoint has its tables in the same order.
-    pub names: Vec<TableName>,
-    /// The tables that have these names, or had them when they were added.
-    tables: Vec<Table>,
+    pub server: Server,
+    pub transcoder: Option<Transcoder>,
+    /// As of the last inspection.
+    pub problems: Vec<Problem>,
+    /// The follower should return at the next transaction's end.
+    pub is_due: bool,
+    /// Why the last synchronization point did not do all its work, and when to try again.
+    pub postponed: Option<(Stall, Instant)>,
+    /// At most one, which runs beside the changes.
+    pub comparisons: JoinSet<Verification>,
+    /// The tables that the spec names, or that the checkpoint or the publication has.
+    catalog: Vec<Table>,
+    replaces_rows: bool,
     inspected: Instant,
     succeeded: &'a mut (dyn FnMut() + Send),
 }
@@ -44,17 +54,34 @@ impl<'a> Capture<'a> {
     pub async fn open(
         runner: &'a SourceRunner<'a>,
         lease: &'a ShardLease,
-        stored: SourceProgress,
+        leased: SourceProgress,
         succeeded: &'a mut (dyn FnMut() + Send),
     ) -> Result<Capture<'a>, Stall> {
-        let names = runner.spec.tables.iter().map(|name| TableName::parse(name)).collect::<Result<_, _>>()?;
-        let (sql, output) = (runner.connect(Mode::Sql).await?, Output::open(runner.candidate, lease, stored).await?);
-        Ok(Capture { runner, output, sql, names, tables: Vec::new(), inspected: Instant::now(), succeeded })
+        let mut sql = runner.connect(Mode::Sql).await?;
+        let output = Output::open(runner, lease, leased).await?;
+        let server = Server::read(&mut sql).await?;
+        // Without the server's conversion, it would not find a publication with another name.
+        let transcoder = if runner.publication().is_ascii() { Transcoder::new(&server.encoding) } else { None };
+        Ok(Capture {
+            runner,
+            output,
+            sql,
+            server,
+            transcoder,
+            problems: Vec::new(),
+            is_due: false,
+            postponed: None,
+            comparisons: JoinSet::new(),
+            catalog: Vec::new(),
+            replaces_rows: false,
+            inspected: Instant::now(),
+            succeeded,
+        })
     }
 
     /// Returns only an error.
     pub async fn run(&mut self) -> Result<(), Stall> {
-        let SourceRunner { slot, spec, .. } = self.runner;
+        let SourceRunner { candidate, slot, spec, .. } = self.runner;
         Slot::evict(&mut self.sql, &format!("{slot}%")).await?;
         if spec.drop_slot {
             Slot::remove(&mut self.sql, slot).await?;
@@ -63,102 +90,101 @@ impl<'a> Capture<'a> {
             self.output.drain().await?;
             return Err(Stall("its slot is dropped: repeat `braid source delete`".into()));
         }
-        let is_new_slot = self.set_up().boxed().await?;
-        self.inspect().await?;
-        self.output.drain().await?;
-        if self.output.front.snapshots_left() > 0 {
-            snapshot::run(self, is_new_slot).boxed().await?;
+        let mut is_new_slot = self.set_up().boxed().await?;
+        loop {
+            self.inspect().await?;
+            if spec.tracking.is_some() {
+                self.output.front.applied_version = candidate.resource.version;
+            }
+            self.output.drain().await?;
+            if self.needs_synchronization() {
+                synchronization::run(self, is_new_slot).boxed().await?;
+                self.inspect().await?;
+            }
+            is_new_slot = false;
+            self.is_due = false;
+            changes::follow_until_due(self).boxed().await?;
+            self.update_tables().await?;
+            self.output.drain().await?;
         }
-        changes::follow(self, u64::MAX).boxed().await
     }
 
     /// Sends the pushed records.
     pub async fn flush(&mut self) -> Result<(), Stall> {
+        if let Some(result) = self.comparisons.try_join_next() {
+            let verification = result.map_err(|error| Stall::caused_by("the comparison has failed", &error))?;
+            self.output.front.verification = Some(verification.into());
+        }
         if self.inspected.elapsed() >= INSPECTION_INTERVAL {
             self.inspect().await?;
         }
         self.output.flush().await.inspect(|()| (self.succeeded)())
     }
 
-    pub fn relation(&self, index: usize, columns: Vec<Column>) -> Relation {
-        let SourceRunner { candidate, config, .. } = self.runner;
-        Relation::new(
-            &candidate.context.name,
-            config.client.get_dbname().unwrap_or_default(),
-            &self.names[index],
-            columns,
-        )
+    /// `None` if the spec no longer has the table.
+    pub fn name(&self, entry: &SourceTable) -> Option<TableName> {
+        match &entry.tracked {
+            Some(tracked) => TableName::parse(&tracked.name).ok(),
+            None => self.runner.selection.names().find(|name| hash(&name.to_string()) == entry.name),
+        }
     }
 
-    /// As of the last inspection. `None` if it was dropped.
-    pub fn table(&self, oid: u32) -> Option<&Table> {
-        self.tables.iter().find(|table| table.oid == oid)
+    /// As it is now. `None` if it was dropped.
+    pub async fn read_table(&mut self, oid: u32) -> Result<Option<Table>, Stall> {
+        Table::read_one(&mut self.sql, self.runner.publication(), oid).await
     }
 
-    pub async fn read_tables(&mut self) -> Result<(), Stall> {
-        let oids = Vec::from_iter(self.output.front.tables.iter().map(|table| table.oid));
-        self.tables = Table::read(&mut self.sql, self.runner.publication(), &self.names, &oids).await?;
+    async fn read_catalog(&mut self) -> Result<(), Stall> {
+        let SourceRunner { selection, .. } = self.runner;
+        self.catalog = Table::read(&mut self.sql, self.runner.publication(), selection).await?;
         Ok(())
     }
 
     /// Returns whether it has created the slot.
     async fn set_up(&mut self) -> Result<bool, Stall> {
         let runner = self.runner;
-        let resolutions = runner.spec.resolutions.unwrap_or_default();
-        let resolved = self.output.front.resolved_version;
-        let newest = runner.newest_resolution();
-        let server = Server::read(&mut self.sql).await?;
         let publication = Publication::read(&mut self.sql, runner.publication()).await?;
-        let is_complete = self.output.front.lsn > 0 && newest <= resolved;
-        let added =
-            Vec::from_iter(self.names.iter().filter(|name| !is_complete || self.known(name).is_none()).cloned());
-        self.read_tables().await?;
-        self.check(&server, &publication, &added)?;
-        if newest > resolved {
+        self.read_catalog().await?;
+        self.check(&publication)?;
+        let is_decided = runner.newest_decision() > self.output.front.resolved_version;
+        if is_decided {
             // The slot still has whatever an altered publication has let through.
             self.output.front.publication_xmin = publication.xmin;
         }
         match self.verify(&publication).await {
-            Err(VerifyError::ChangesLost(reason)) if newest > resolved => {
-                warn!("as an operator has decided, the slot is replaced: {}", lost(reason));
-                Slot::evict(&mut self.sql, &runner.slot).await?;
-                Slot::remove(&mut self.sql, &runner.slot).await?;
-                let SourceProgress { counts, tables, reserved_number, .. } = std::mem::take(&mut self.output.front);
-                self.output.front = SourceProgress {
-                    counts,
-                    tables,
-                    reserved_number,
-                    resolved_version: resolved,
-                    ..SourceProgress::default()
-                };
-                self.output.drain().await?;
-            }
+            Err(VerifyError::ChangesLost(reason)) if is_decided => self.remove_slot(reason).await?,
             verified => verified?,
         }
-        if runner.spec.publication.is_empty() {
-            self.publish(&publication, &added).await?;
+        if publication.oid == 0 && runner.spec.publication.is_empty() {
+            self.sql.query(&format!("CREATE PUBLICATION {} WITH (publish_via_partition_root)", runner.slot)).await?;
         }
-        self.adopt(&added, resolutions.reload_version > resolved)?;
-        self.output.front.resolved_version = newest;
         let is_new = self.output.front.lsn == 0;
+        self.replaces_rows = is_new && self.output.front.tables.is_empty() && self.follows_another_source().await?;
+        self.update_tables().await?;
+        self.replaces_rows = false;
+        if runner.newest_resolution() > self.output.front.resolved_version {
+            self.resolve(is_decided);
+            self.update_tables().await?;
+        }
         if is_new {
-            self.create_slot(&server).await?;
+            self.create_slot().await?;
         }
         self.output.drain().await.map(|()| is_new)
     }
 
-    /// Names all problems at once, so that one visit to the database fixes them.
-    fn check(&self, server: &Server, publication: &Publication, added: &[TableName]) -> Result<(), Stall> {
+    /// Names all problems at once, so that one visit to the database fixes them. Those of single tables hold up only a source that
+    /// has read nothing yet, and names each of its tables.
+    fn check(&self, publication: &Publication) -> Result<(), Stall> {
         let (given, name) = (&self.runner.spec.publication, escape_identifier(self.runner.publication()));
-        let mut problems = server.problems(given.is_empty() && publication.oid == 0);
+        let mut problems = self.server.problems(given.is_empty() && publication.oid == 0);
         if publication.oid == 0 && !given.is_empty() {
             problems.push(format!("the publication does not exist: `CREATE PUBLICATION {name}`"));
         } else if publication.oid != 0 && !publication.has_all_operations {
             problems.push(format!("the publication omits changes: `ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')`"));
         }
-        for name in added {
-            problems
-                .extend(self.named(name).map_or_else(|missing| vec![missing.0], |table| table.problems(server, given)));
+        let needs_all = self.output.front.tables.is_empty() && !self.runner.selection.has_wildcard();
+        if needs_all || !problems.is_empty() {
+            problems.extend(self.plan().problems.into_iter().map(|problem| problem.text));
         }
         if problems.is_empty() { Ok(()) } else { Err(Stall(problems.join("; "))) }
     }
@@ -172,7 +198,7 @@ impl<'a> Capture<'a> {
         self.output.drain().await?;
         let slot = Slot::verify(&mut replication, &self.runner.slot, &mut self.output.front).await?;
         self.verify_publication(publication)?;
-        changes::verify_last_commit(self.runner, replication, &slot, &self.output.front).await
+        changes::verify_last_commit(self, replication, &slot).await
     }
 
     fn verify_publication(&self, Publication { oid, xmin, .. }: &Publication) -> Result<(), VerifyError> {
@@ -180,91 +206,163 @@ impl<'a> Capture<'a> {
         if is_same { Ok(()) } else { Err(VerifyError::ChangesLost("the publication was dropped or altered".into())) }
     }
 
-    /// Makes the worker's own publication list the spec's tables.
-    async fn publish(&mut self, publication: &Publication, added: &[TableName]) -> Result<(), Stall> {
-        let name = &self.runner.slot;
-        let mut statements = Vec::from_iter(
-            (publication.oid == 0).then(|| format!("CREATE PUBLICATION {name} WITH (publish_via_partition_root)")),
-        );
-        for table in &self.tables {
-            let is_added = added.iter().any(|name| table.is_named(name));
-            let is_kept = self
-                .names
-                .iter()
-                .any(|name| !added.contains(name) && self.known(name).is_some_and(|known| known.oid == table.oid));
-            let verb = match table.membership_oid {
-                0 if is_added => "ADD",
-                1.. if !is_added && !is_kept => "DROP",
-                _ => continue,
-            };
-            statements.push(format!("ALTER PUBLICATION {name} {verb} TABLE {}", table.without_heirs()));
-        }
-        self.sql.query(&statements.join("; ")).await?;
-        self.read_tables().await
+    async fn remove_slot(&mut self, reason: String) -> Result<(), Stall> {
+        warn!("as an operator has decided, the slot is replaced: {}", lost(reason));
+        Slot::evict(&mut self.sql, &self.runner.slot).await?;
+        Slot::remove(&mut self.sql, &self.runner.slot).await?;
+        let SourceProgress { counts, tables, reserved_number, resolved_version, base, verification, .. } =
+            std::mem::take(&mut self.output.front);
+        self.output.front = SourceProgress {
+            counts,
+            tables,
+            reserved_number,
+            resolved_version,
+            base,
+            verification,
+            ..Default::default()
+        };
+        self.output.drain().await
     }
 
-    /// Gives the checkpoint the spec's tables.
-    fn adopt(&mut self, added: &[TableName], reloads: bool) -> Result<(), Stall> {
-        let mut adopted = Vec::new();
-        for name in &self.names {
-            let new = SourceTable {
-                name: hash(&name.to_string()),
-                needs_snapshot: reloads || !self.runner.spec.no_snapshot,
-                needs_truncation: reloads,
-                ..SourceTable::default()
-            };
-            let mut table = self.known(name).filter(|_| !reloads).cloned().unwrap_or(new);
-            if added.contains(name) {
-                let current = self.named(name)?;
-                (table.oid, table.membership_oid) = (current.oid, current.membership_oid);
+    /// Whether the stream has records, and no other source writes one of these tables there. A copy may then have rows from a
+    /// deleted source, which the database no longer has.
+    async fn follows_another_source(&mut self) -> Result<bool, Stall> {
+        let SourceRunner { candidate, selection, .. } = self.runner;
+        let (client, resource) = (&candidate.client, &candidate.resource);
+        let sources = candidate.context.worker.peers.sources(&resource.source_arn);
+        if sources.iter().any(|(uid, other)| *uid != resource.uid && selection.overlap(other).is_some()) {
+            return Ok(false);
+        }
+        for shard in client.list_shards(&resource.source).await? {
+            let end = client.fetch(&resource.source, &shard, Position::Latest, 0, &resource.consumer_group).await?;
+            if end.continuation.is_some_and(|last| !last.is_beginning()) {
+                return Ok(true);
             }
-            adopted.push(table);
         }
-        if reloads || !adopted.starts_with(&self.output.front.tables) {
-            self.output.front.snapshot_ms = 0;
+        Ok(false)
+    }
+
+    /// Carries out the operator's new resolutions. `is_decided`: one of them is about all tables.
+    fn resolve(&mut self, is_decided: bool) {
+        let (spec, resolved) = (&self.runner.spec, self.output.front.resolved_version);
+        for index in 0..self.output.front.tables.len() {
+            let name = self.name(&self.output.front.tables[index]).map(|name| name.to_string());
+            let is_reloaded = spec.reload_version(&name.unwrap_or_default()) > resolved;
+            let entry = &mut self.output.front.tables[index];
+            if is_reloaded {
+                restart_snapshot(entry);
+            }
+            match &mut entry.tracked {
+                Some(tracked) => tracked.lacks_changes &= !is_decided,
+                None if is_decided || is_reloaded => entry.oid = UNBOUND,
+                None => {}
+            }
         }
-        self.output.front.tables = adopted;
+        let front = &mut self.output.front;
+        if is_decided {
+            front.resolved_failures = front.counts.unwrap_or_default().failed;
+        }
+        front.resolved_version = self.runner.newest_resolution();
+    }
+
+    fn plan(&self) -> Plan {
+        let SourceRunner { spec, selection, .. } = self.runner;
+        let (server, catalog, known) = (&self.server, &self.catalog[..], &self.output.front.tables[..]);
+        Planner { spec, selection, server, catalog, known, replaces_rows: self.replaces_rows }.plan()
+    }
+
+    /// Gives the worker's own publication, and then the checkpoint, the spec's tables. Only between two transactions.
+    async fn update_tables(&mut self) -> Result<(), Stall> {
+        self.read_catalog().await?;
+        let statements = self.publication_changes(&self.plan());
+        for statement in &statements {
+            self.sql.query(statement).await?;
+        }
+        if !statements.is_empty() {
+            self.read_catalog().await?;
+        }
+        self.output.front.tables = self.plan().entries;
         Ok(())
     }
 
-    async fn create_slot(&mut self, server: &Server) -> Result<(), Stall> {
+    /// The database refuses the updates of a published table that has lost its replica identity, so that one leaves too.
+    fn publication_changes(&self, plan: &Plan) -> Vec<String> {
+        let mut statements = Vec::new();
+        if !self.runner.spec.publication.is_empty() {
+            return statements;
+        }
+        for table in &self.catalog {
+            let alter = |verb| format!("ALTER PUBLICATION {} {verb} TABLE {}", self.runner.slot, table.without_heirs());
+            let is_read = plan.entries.iter().any(|entry| entry.oid == table.oid) && table.has_replica_identity();
+            if table.membership_oid != 0 && !is_read {
+                statements.push(alter("DROP"));
+            }
+            if plan.unpublished.contains(&table.oid) {
+                statements.push(alter("ADD"));
+            }
+        }
+        statements
+    }
+
+    async fn create_slot(&mut self) -> Result<(), Stall> {
         let (front, mut replication) = (&mut self.output.front, self.runner.connect(Mode::Replication).await?);
         let System { id, timeline, .. } = System::identify(&mut replication).await?;
         (front.system_id, front.timeline) = (id, timeline);
         let Publication { oid, xmin, .. } = Publication::read(&mut self.sql, self.runner.publication()).await?;
         (front.publication_oid, front.publication_xmin) = (oid, xmin);
-        front.lsn = Slot::create(&mut self.sql, &self.runner.slot, server.version).await?.confirmed_lsn;
+        front.lsn = Slot::create(&mut self.sql, &self.runner.slot, self.server.version).await?.confirmed_lsn;
         // So that its events supersede those of a deleted source, or of a cluster's lost future.
         front.number = front.reserved_number.max(wall_ms() * 1000);
         Ok(())
     }
 
-    /// The replication stream says nothing when a table stops being published. The other tables go on meanwhile.
+    fn needs_synchronization(&self) -> bool {
+        let may_begin = self.postponed.as_ref().is_none_or(|(_, retry)| Instant::now() >= *retry);
+        may_begin && self.comparisons.is_empty() && synchronization::has_work(self, &self.catalog)
+    }
+
+    /// The replication stream says nothing when a table is created or altered, or stops being published. This changes no entry, so it
+    /// may run within a transaction or a snapshot.
     async fn inspect(&mut self) -> Result<(), Stall> {
         self.inspected = Instant::now();
         self.measure().await?;
-        self.read_tables().await?;
+        self.read_catalog().await?;
         let publication = Publication::read(&mut self.sql, self.runner.publication()).await?;
         self.verify_publication(&publication)?;
+        let plan = self.plan();
+        let needs_update = plan.entries != self.output.front.tables || !self.publication_changes(&plan).is_empty();
+        self.is_due = needs_update || self.needs_synchronization();
+        // A table whose problem is fixed is not being read before its update.
+        if !needs_update || !plan.problems.is_empty() {
+            self.problems = plan.problems;
+        }
         let health = &self.runner.candidate.health;
-        match self.names.iter().zip(&self.output.front.tables).find(|(name, known)| !self.is_intact(name, known)) {
-            Some((name, _)) => health.stall(
-                Part::Maintenance,
-                &lost(format!("{name} was dropped, renamed, replaced or taken out of the publication")),
-            ),
+        match self.trouble() {
+            Some(stall) => health.stall(Part::Maintenance, &stall),
             None => health.clear(Part::Maintenance),
         }
-        let (state, definitions) = (&self.runner.candidate.context.state, self.definitions());
-        match state.load().await? {
-            (_, stored) if stored == definitions => Ok(()),
-            (version, _) => state.store(version, definitions.into()).await.map(drop),
-        }
+        self.output.store_definitions(self.definitions()).await
     }
 
-    fn is_intact(&self, name: &TableName, known: &SourceTable) -> bool {
-        self.named(name).is_ok_and(|table| {
-            table.is_published && (table.oid, table.membership_oid) == (known.oid, known.membership_oid)
-        })
+    fn trouble(&self) -> Option<Stall> {
+        let (losses, others): (Vec<&Problem>, Vec<&Problem>) =
+            self.problems.iter().partition(|problem| problem.is_loss);
+        let mut texts = Vec::new();
+        if !losses.is_empty() {
+            let tables = losses.iter().map(|problem| problem.table.to_string());
+            let reasons = Vec::from_iter(losses.iter().map(|problem| problem.text.as_str())).join("; ");
+            let command = reload_command(&self.runner.candidate.resource.name, tables);
+            texts.push(lost(format!("{reasons}. The other tables go on: `{command}`")).0);
+        }
+        texts.extend(others.iter().map(|problem| problem.text.clone()));
+        if !others.is_empty() && self.runner.selection.has_wildcard() {
+            texts.push("the other tables go on; to leave one out, update the source with --exclude-table".into());
+        }
+        if self.output.front.tables.is_empty() && texts.is_empty() {
+            texts.push(format!("no table matches {}", self.runner.spec.tables.join(" or ")));
+        }
+        texts.extend(self.postponed.iter().map(|(stall, _)| stall.0.clone()));
+        (!texts.is_empty()).then(|| Stall(texts.join("; ")))
     }
 
     async fn measure(&mut self) -> Result<(), Stall> {
@@ -274,29 +372,12 @@ impl<'a> Capture<'a> {
         Ok(())
     }
 
-    /// The widest tables lose their definitions if not all fit.
-    fn definitions(&self) -> Vec<u8> {
-        let define = |name: &TableName| (name.to_string(), self.named(name).map(Table::definition).unwrap_or_default());
-        let mut all = TableDefinitions::from_iter(self.names.iter().map(define));
-        loop {
-            let json = serde_json::to_vec(&all).expect("all keys are strings");
-            match all.values_mut().max_by_key(|definition| definition.columns.len()) {
-                Some(widest) if json.len() > RESOURCE_STATE_BYTES_MAX && !widest.columns.is_empty() => {
-                    *widest = Default::default()
-                }
-                _ => return json,
-            }
-        }
-    }
-
-    fn named(&self, name: &TableName) -> Result<&Table, Stall> {
-        let missing =
-            || Stall(format!("there is no table {name}: create it, or update the source with --remove-table"));
-        self.tables.iter().find(|table| table.is_named(name)).ok_or_else(missing)
-    }
-
-    fn known(&self, name: &TableName) -> Option<&SourceTable> {
-        let name = hash(&name.to_string());
-        self.output.front.tables.iter().find(|table| table.name == name)
+    fn definitions(&self) -> TableDefinitions {
+        let define = |entry: &SourceTable| {
+            let table = self.catalog.iter().find(|table| table.oid == entry.oid);
+            let excluded = entry.tracked.as_ref().map_or(&[][..], |tracked| &tracked.excluded);
+            Some((self.name(entry)?.to_string(), table.map(|table| table.definition(excluded)).unwrap_or_default()))
+        };
+        self.output.front.tables.iter().filter_map(define).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the database's catalog: its settings, the source's tables and their publication. Each problem comes with its fix.
 
-use braid_pipeline::{Column, TableDefinition, TableName};
+use braid_pipeline::{Column, Selection, TableDefinition, TableName};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use serde::Deserialize;
 
@@ -12,23 +12,36 @@ use crate::stall::Stall;
 const VERSION_MIN: u32 = 130_000;
 /// The first that refuses updates if the replica identity has a generated column which is not published.
 const STRICT_IDENTITY_VERSION: u32 = 180_000;
+/// Each event repeats its columns' defaults.
+const DEFAULT_BYTES_MAX: usize = 256;
 
 const SERVER: &str = "
     SELECT current_setting('server_version_num')::int AS version, current_setting('wal_level') AS wal_level,
+        current_setting('server_encoding') AS encoding,
         pg_is_in_recovery() AS is_standby, quote_ident(current_user) AS user, quote_ident(current_database()) AS database,
         has_database_privilege(current_database(), 'CREATE') AS may_create,
         EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)
             OR rolname = 'rds_replication' AND pg_has_role(oid, 'USAGE')) AS may_replicate";
 
-/// Types of extensions and users become text in a copy, whose database may lack them.
+/// The type of a column in a copy, given `atttypid`, `atttypmod` and the row of `pg_type`. Types of extensions and users become
+/// text, since the copy's database may lack them. So do the names of catalog objects, such as `regclass`.
+const COPY_TYPE: &str = r#"CASE
+    WHEN atttypid < 10000 AND format_type(atttypid, atttypmod) !~ '"|^reg' THEN format_type(atttypid, atttypmod)
+    WHEN typbasetype BETWEEN 1 AND 10000 AND format_type(typbasetype, typtypmod) !~ '"|^reg' THEN format_type(typbasetype, typtypmod)
+    ELSE 'text' END"#;
+
+/// `wanted` is the publication's name.
+///
+/// A table that is created as a partition gets its row type and its parent in one transaction, and has its first file.
 const TABLES: &str = r#"
     SELECT c.oid::bigint, nspname AS schema, relname AS table, format('%I.%I', nspname, relname) AS sql_name,
-        relkind = 'p' AS is_partitioned, relkind IN ('r', 'p') AND relpersistence = 'p' AS is_logged,
+        relkind = 'p' AS is_partitioned, relreplident = 'd' AS has_default_identity, relnatts AS attribute_count,
+        relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^(pg_.*|information_schema|braid)$'
+            AND relname NOT IN ('braid_positions', 'braid_versions')
+            AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')) AS is_ordinary,
         pg_has_role(relowner, 'USAGE') AS is_owned, row_security_active(c.oid) AS hides_rows,
         has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE') AS may_select,
-        (SELECT min(oid::regclass::text) FROM pg_class
-            WHERE relreplident = 'n' AND relkind = 'r' AND oid = ANY (tree.oids)
-        ) AS without_identity,
+        members.*,
         (SELECT min(oid::regclass::text) FROM pg_class JOIN pg_attribute ON attrelid = oid
             WHERE relreplident = 'f' AND relkind = 'r' AND NOT attisdropped AND attgenerated::text NOT IN ('', published.generated)
                 AND oid = ANY (tree.oids)
@@ -37,17 +50,34 @@ const TABLES: &str = r#"
             WHERE indrelid = c.oid AND attrelid = c.oid AND attnum = number AND nth <= indnkeyatts AND indimmediate
                 AND CASE c.relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
             ORDER BY nth) AS key,
-        ARRAY(SELECT json_build_array(attname, atttypid::bigint, CASE
-                WHEN atttypid < 10000 AND format_type(atttypid, atttypmod) !~ '"' THEN format_type(atttypid, atttypmod)
-                WHEN typbasetype BETWEEN 20 AND 10000 THEN format_type(typbasetype, typtypmod) ELSE 'text' END)
-            FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+        ARRAY(SELECT json_build_object('number', attnum, 'name', attname, 'type_oid', atttypid::bigint, 'type_name', COPY_TYPE,
+                'default', (SELECT left(array_to_string(attmissingval, ''), DEFAULT_BYTES_MAX + 1) FROM pg_attribute
+                    WHERE attrelid = ANY (tree.oids) AND attname = a.attname AND atthasmissing LIMIT 1))
+            FROM pg_attribute AS a JOIN pg_type ON pg_type.oid = atttypid
             WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated::text IN ('', published.generated)
-            ORDER BY attnum) AS columns,
+            ORDER BY attnum) AS attributes,
+        (SELECT coalesce(string_agg(xmin::text, ' ' ORDER BY attnum), '') FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0)
+            AS attribute_versions,
+        ARRAY(SELECT to_json(part) FROM (
+            SELECT oid::bigint, 0 AS "column", '' AS label, relfilenode::bigint AS file, relfilenode <> oid
+                    OR NOT EXISTS (SELECT FROM pg_inherits AS i, pg_type AS t
+                        WHERE inhrelid = pg_class.oid AND t.oid = reltype AND t.xmin = i.xmin) AS brings_rows
+                FROM pg_class WHERE oid = ANY (tree.oids) AND relkind = 'r'
+            UNION ALL SELECT pg_enum.oid::bigint, attnum, enumlabel, 0, false
+                FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+                    JOIN pg_enum ON enumtypid IN (atttypid, typelem, typbasetype)
+                WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND atttypid > 10000
+            ORDER BY 1, 2) AS part) AS parts,
         coalesce(member.oid::bigint, 0) AS membership_oid,
         (nspname, relname) IN (SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = (TABLE wanted))
             AND coalesce(to_json(member) ->> 'prqual', to_json(member) ->> 'prattrs') IS NULL AS is_published
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
-        CROSS JOIN LATERAL (SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)) AS oids) AS tree
+        CROSS JOIN LATERAL (SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)) AS oids OFFSET 0) AS tree
+        CROSS JOIN LATERAL (
+            SELECT min(oid::regclass::text) FILTER (WHERE relreplident = 'n' AND relkind = 'r') AS without_identity,
+                min(oid::regclass::text) FILTER (WHERE relkind NOT IN ('r', 'p') OR relpersistence <> 'p') AS unlogged,
+                bool_and(relreplident = 'f' OR relkind <> 'r') AS has_only_full_identities
+            FROM pg_class WHERE oid = ANY (tree.oids)) AS members
         CROSS JOIN (SELECT coalesce(min(to_json(p) ->> 'pubgencols'), '') AS generated
             FROM pg_publication AS p WHERE pubname = (TABLE wanted)) AS published
         LEFT JOIN pg_publication_rel AS member
@@ -56,6 +86,7 @@ const TABLES: &str = r#"
 #[derive(Deserialize)]
 pub struct Server {
     pub version: u32,
+    pub encoding: String,
     wal_level: String,
     is_standby: bool,
     user: String,
@@ -64,14 +95,19 @@ pub struct Server {
     may_replicate: bool,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 pub struct Table {
     pub oid: u32,
     schema: String,
     table: String,
     pub sql_name: String,
-    is_partitioned: bool,
-    is_logged: bool,
+    pub is_partitioned: bool,
+    /// A pattern can match it: it is no partition, and belongs to no extension, nor to PostgreSQL or Braid.
+    pub is_ordinary: bool,
+    has_default_identity: bool,
+    pub has_only_full_identities: bool,
+    /// The table or partition whose changes the WAL lacks.
+    unlogged: Option<String>,
     is_owned: bool,
     hides_rows: bool,
     may_select: bool,
@@ -81,11 +117,39 @@ pub struct Table {
     with_generated_identity: Option<String>,
     /// In the order of its index.
     pub key: Vec<String>,
-    /// Name, type's oid, and the type for a copy.
-    columns: Vec<(String, u32, String)>,
+    /// The columns that are published.
+    pub attributes: Vec<Attribute>,
+    /// The highest number of a column, even of a dropped one.
+    pub attribute_count: u32,
+    /// The transactions that have last altered each column.
+    pub attribute_versions: String,
+    pub parts: Vec<Part>,
     pub membership_oid: u32,
     /// With all rows and columns, and under its own name.
     pub is_published: bool,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct Attribute {
+    pub number: u32,
+    pub name: String,
+    pub type_oid: u32,
+    /// The type for a copy.
+    pub type_name: String,
+    /// The beginning of its value in the rows that are older than it.
+    pub default: Option<String>,
+}
+
+/// What a table's rows depend on, beside its columns: a file of the table or of a partition, or a label of an enum.
+#[derive(Clone, Deserialize)]
+pub struct Part {
+    pub oid: u32,
+    /// The number of a label's column.
+    pub column: u32,
+    pub label: String,
+    pub file: u32,
+    /// A partition may have had rows when it was attached.
+    pub brings_rows: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -121,17 +185,64 @@ impl Server {
 }
 
 impl Table {
-    /// Those of these names or oids that exist.
+    /// Those that the spec's patterns match, and all of the publication.
     pub async fn read(
         connection: &mut Connection,
         publication: &str,
-        names: &[TableName],
-        oids: &[u32],
+        selection: &Selection,
     ) -> Result<Vec<Table>, Stall> {
-        let pair = |name: &TableName| format!("({}, {})", escape_literal(&name.schema), escape_literal(&name.table));
-        let (names, publication) = (Vec::from_iter(names.iter().map(pair)).join(", "), escape_literal(publication));
-        let filter = format!("(nspname, relname) IN ({names}) OR c.oid = ANY (ARRAY{oids:?}::oid[])");
-        connection.select(&format!("WITH wanted AS (SELECT {publication}::name) {TABLES} WHERE {filter}")).await
+        let mut conditions = vec!["member.oid IS NOT NULL".to_owned()];
+        let pair = |name: TableName| format!("({}, {})", escape_literal(&name.schema), escape_literal(&name.table));
+        let names = Vec::from_iter(selection.names().map(pair));
+        if !names.is_empty() {
+            conditions.push(format!("(nspname, relname) IN (VALUES {})", names.join(", ")));
+        }
+        for pattern in selection.patterns().iter().filter(|pattern| pattern.name().is_none()) {
+            let [schema, table] = pattern.to_like().map(|like| escape_literal(&like));
+            let is_table = "relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^pg_'";
+            conditions.push(format!("{is_table} AND nspname LIKE {schema} AND relname LIKE {table}"));
+        }
+        Table::select(connection, publication, &conditions.join(" OR ")).await
+    }
+
+    pub async fn read_one(connection: &mut Connection, publication: &str, oid: u32) -> Result<Option<Table>, Stall> {
+        Ok(Table::select(connection, publication, &format!("c.oid = {oid}::oid")).await?.pop())
+    }
+
+    async fn select(connection: &mut Connection, publication: &str, filter: &str) -> Result<Vec<Table>, Stall> {
+        let tables =
+            TABLES.replace("COPY_TYPE", COPY_TYPE).replace("DEFAULT_BYTES_MAX", &DEFAULT_BYTES_MAX.to_string());
+        let wanted = escape_literal(publication);
+        connection
+            .select(&format!("WITH wanted AS (SELECT {wanted}::name) {tables} WHERE {filter} ORDER BY 2, 3"))
+            .await
+    }
+
+    pub fn name(&self) -> TableName {
+        TableName { schema: self.schema.clone(), table: self.table.clone() }
+    }
+
+    /// `None` if it is dropped or not published.
+    pub fn attribute(&self, number: u32) -> Option<&Attribute> {
+        let index = self.attributes.binary_search_by_key(&number, |attribute| attribute.number).ok()?;
+        Some(&self.attributes[index])
+    }
+
+    /// In the order of its index.
+    pub fn key_ids(&self) -> Vec<u32> {
+        let number = |name: &String| Some(self.attributes.iter().find(|attribute| attribute.name == *name)?.number);
+        self.key.iter().filter_map(number).collect()
+    }
+
+    /// Without one, the database refuses to update or delete rows while the table is published.
+    pub fn has_replica_identity(&self) -> bool {
+        let is_full = self.has_only_full_identities && !self.has_default_identity;
+        self.without_identity.is_none() && (!self.key.is_empty() || is_full)
+    }
+
+    pub fn unlogged_problem(&self) -> Option<String> {
+        let name = self.unlogged.as_ref()?;
+        Some(format!("{name} is a view, or an unlogged or foreign table, so the WAL lacks its changes"))
     }
 
     pub fn is_named(&self, name: &TableName) -> bool {
@@ -144,16 +255,22 @@ impl Table {
     }
 
     pub fn columns(&self) -> Vec<pgoutput::Column> {
-        let column = |(name, type_oid, _): &(String, u32, String)| pgoutput::Column {
-            name: name.clone(),
-            type_oid: *type_oid,
-            is_key: self.key.contains(name),
+        let column = |attribute: &Attribute| pgoutput::Column {
+            name: attribute.name.clone(),
+            type_oid: attribute.type_oid,
+            is_key: self.key.contains(&attribute.name),
+            type_name: attribute.type_name.clone(),
+            id: attribute.number,
+            default: attribute.short_default(),
+            ..pgoutput::Column::default()
         };
-        self.columns.iter().map(column).collect()
+        self.attributes.iter().map(column).collect()
     }
 
-    pub fn definition(&self) -> TableDefinition {
-        let columns = self.columns.iter().cloned().map(|(name, _, data_type)| Column { name, data_type });
+    /// `excluded` has the numbers of the columns to leave out.
+    pub fn definition(&self, excluded: &[u32]) -> TableDefinition {
+        let included = self.attributes.iter().filter(|attribute| !excluded.contains(&attribute.number));
+        let columns = included.cloned().map(|Attribute { name, type_name, .. }| Column { name, data_type: type_name });
         TableDefinition { columns: columns.collect(), key: self.key.clone() }
     }
 
@@ -161,8 +278,8 @@ impl Table {
     /// `publication` is empty if the worker manages it.
     pub fn problems(&self, Server { user, version, .. }: &Server, publication: &str) -> Vec<String> {
         let (name, schema) = (&self.sql_name, escape_identifier(&self.schema));
-        if !self.is_logged {
-            return vec![format!("{name} is a view, or an unlogged or foreign table, so the WAL lacks its changes")];
+        if let Some(problem) = self.unlogged_problem() {
+            return vec![problem];
         }
         let has_key =
             !self.key.is_empty() && self.columns().iter().filter(|column| column.is_key).count() == self.key.len();
@@ -209,6 +326,30 @@ impl Table {
             ),
         ])
     }
+}
+
+impl Attribute {
+    pub fn has_long_default(&self) -> bool {
+        self.default.as_ref().is_some_and(|default| default.len() > DEFAULT_BYTES_MAX)
+    }
+
+    pub fn short_default(&self) -> Option<String> {
+        if self.has_long_default() { None } else { self.default.clone() }
+    }
+}
+
+/// Gives the columns of a change the names of their types.
+pub async fn name_types(connection: &mut Connection, columns: &mut [pgoutput::Column]) -> Result<(), Stall> {
+    let oids = Vec::from_iter(columns.iter().map(|column| column.type_oid));
+    let modifiers = Vec::from_iter(columns.iter().map(|column| column.type_modifier));
+    let select = format!(
+        "SELECT {COPY_TYPE} FROM unnest(ARRAY{oids:?}::oid[], ARRAY{modifiers:?}::int[]) WITH ORDINALITY AS given (atttypid, atttypmod)
+         LEFT JOIN pg_type ON pg_type.oid = atttypid ORDER BY ordinality"
+    );
+    for (column, name) in columns.iter_mut().zip(connection.query(&select).await?.concat()) {
+        column.type_name = name;
+    }
+    Ok(())
 }
 
 impl Publication {

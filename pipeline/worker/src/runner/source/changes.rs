@@ -1,39 +1,44 @@
 //! Follows the replication stream, and pushes an event for each change.
 //!
-//! Invariant: a record's number depends only on the messages before it, not on the spec or the catalog, which may differ in the next
+//! Invariant: a record's number depends only on the stored checkpoint and the messages after it, not on the spec or the catalog, which may differ in the next
 //! attempt. An LSN would not do: the rows of a COPY share one, and those of concurrent transactions are not in commit order.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use braid_env::time::wall_ms;
+use braid_pipeline::change::Phase;
 use braid_pipeline::{Lsn, SourceProgress};
-use bytes::Bytes;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::SourceRunner;
 use super::capture::Capture;
+use super::catalog::Table;
 use super::connection::{Connection, Mode};
 use super::event::{Event, Relation};
 use super::feedback::Feedback;
 use super::pgoutput::{self, Cell, Column, Malformed, Message, RowChange, Transaction};
+use super::relation::{self, Described, wait_until_visible};
 use super::slot::{Slot, VerifyError};
+use super::transcoder::{Converted, RAW, Transcoder};
 use crate::stall::Stall;
 
 /// How long a record waits for others, since each chunk costs a commit.
 const LINGER: Duration = Duration::from_millis(20);
 /// How often the position of idle tables is confirmed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const VISIBILITY_POLLS_MAX: usize = 1_500;
+const NO_END: u64 = u64::MAX;
 
 struct Follower<'a, 'c> {
     capture: &'a mut Capture<'c>,
     /// By oid. Only the spec's tables.
-    relations: BTreeMap<u32, Relation>,
+    relations: BTreeMap<u32, Described>,
     transaction: Option<Transaction>,
     /// Other sessions are known to see the transaction.
     is_visible: bool,
+    /// By oid: the tables as they are since then. `None` if one is dropped.
+    current: BTreeMap<u32, Option<Table>>,
     number: u64,
     read_ms: u64,
 }
@@ -48,13 +53,22 @@ pub async fn follow(capture: &mut Capture<'_>, until: u64) -> Result<(), Stall> 
     }
 }
 
+/// Returns, between two transactions, once the capture has other work.
+pub async fn follow_until_due(capture: &mut Capture<'_>) -> Result<(), Stall> {
+    while !capture.is_due {
+        follow_connection(capture, NO_END).await?;
+    }
+    Ok(())
+}
+
 /// Also returns, between two transactions, if only a new connection can advance the slot.
 async fn follow_connection(capture: &mut Capture<'_>, until: u64) -> Result<(), Stall> {
     let (runner, number) = (capture.runner, capture.output.front.number);
     let mut replication = runner.connect(Mode::Replication).await?;
     Slot::evict(&mut capture.sql, &runner.slot).await?;
     Slot::verify(&mut replication, &runner.slot, &mut capture.output.front).await?;
-    let command = start_command(runner, capture.output.front.lsn);
+    let read_lsn = capture.output.front.lsn;
+    let command = start_command(capture, &mut replication, read_lsn).await?;
     replication.start_replication(&command, capture.output.stored.lsn).await?;
     let mut feedback = Feedback::new(capture.output.stored.lsn);
     let mut follower = Follower {
@@ -62,6 +76,7 @@ async fn follow_connection(capture: &mut Capture<'_>, until: u64) -> Result<(), 
         relations: BTreeMap::new(),
         transaction: None,
         is_visible: false,
+        current: BTreeMap::new(),
         number,
         read_ms: wall_ms(),
     };
@@ -86,7 +101,8 @@ async fn follow_connection(capture: &mut Capture<'_>, until: u64) -> Result<(), 
             feedback.report(&mut follower.capture.sql, &mut replication, stored_lsn).await?;
             due = Instant::now() + IDLE_INTERVAL;
         }
-        if follower.transaction.is_none() && feedback.needs_new_connection() {
+        let has_other_work = until == NO_END && follower.capture.is_due;
+        if follower.transaction.is_none() && (has_other_work || feedback.needs_new_connection()) {
             break;
         }
     }
@@ -96,24 +112,24 @@ async fn follow_connection(capture: &mut Capture<'_>, until: u64) -> Result<(), 
 /// A slot goes back in every crash, and also when the whole disk is restored. Then the LSNs that were read are used again, for other
 /// changes. So if the slot can repeat the last transaction, it has to.
 pub async fn verify_last_commit(
-    runner: &SourceRunner<'_>,
+    capture: &mut Capture<'_>,
     mut replication: Connection,
     slot: &Slot,
-    checkpoint: &SourceProgress,
 ) -> Result<(), VerifyError> {
-    let SourceProgress { commit_lsn, commit_time_us, .. } = *checkpoint;
-    if commit_lsn == 0 || slot.confirmed_lsn >= checkpoint.lsn {
+    let SourceProgress { lsn: read_lsn, commit_lsn, commit_time_us, .. } = capture.output.front;
+    if commit_lsn == 0 || slot.confirmed_lsn >= read_lsn {
         return Ok(());
     }
     let repeats = slot.confirmed_lsn <= commit_lsn;
-    replication.start(&start_command(runner, slot.confirmed_lsn.max(commit_lsn))).await?;
+    let command = start_command(capture, &mut replication, slot.confirmed_lsn.max(commit_lsn)).await?;
+    replication.start(&command).await?;
     let is_same = loop {
         match replication.buffered_copy_data()?.as_deref().map(Message::decode).transpose().map_err(Stall::from)? {
             Some(Message::Begin(first)) if repeats => {
                 break (first.commit_lsn, first.commit_time_us) == (commit_lsn, commit_time_us);
             }
-            Some(Message::Begin(first)) => break first.commit_lsn >= checkpoint.lsn,
-            Some(Message::Keepalive(lsn)) if lsn >= checkpoint.lsn => break !repeats,
+            Some(Message::Begin(first)) => break first.commit_lsn >= read_lsn,
+            Some(Message::Keepalive(lsn)) if lsn >= read_lsn => break !repeats,
             Some(_) => {}
             None => match timeout(LINGER, replication.receive()).await {
                 Ok(received) => received?,
@@ -124,14 +140,22 @@ pub async fn verify_last_commit(
     if is_same {
         Ok(())
     } else {
-        let reason = format!("the database has other transactions before {} than were read", Lsn(checkpoint.lsn));
+        let reason = format!("the database has other transactions before {} than were read", Lsn(read_lsn));
         Err(VerifyError::ChangesLost(reason))
     }
 }
 
-fn start_command(runner: &SourceRunner<'_>, lsn: u64) -> String {
-    let (slot, publication) = (&runner.slot, escape_identifier(runner.publication()).replace('\'', "''"));
-    format!("START_REPLICATION SLOT {slot} LOGICAL {} (proto_version '1', publication_names '{publication}')", Lsn(lsn))
+/// Also prepares the connection for it.
+async fn start_command(capture: &mut Capture<'_>, replication: &mut Connection, lsn: u64) -> Result<String, Stall> {
+    if capture.transcoder.is_some() {
+        replication.query(RAW).await?;
+    }
+    let (slot, publication) =
+        (&capture.runner.slot, escape_identifier(capture.runner.publication()).replace('\'', "''"));
+    Ok(format!(
+        "START_REPLICATION SLOT {slot} LOGICAL {} (proto_version '1', publication_names '{publication}')",
+        Lsn(lsn)
+    ))
 }
 
 impl Follower<'_, '_> {
@@ -142,6 +166,9 @@ impl Follower<'_, '_> {
             Message::Keepalive(_) | Message::Other => {}
             Message::Begin(transaction) if transaction.commit_lsn >= until => front.lsn = until,
             Message::Begin(transaction) => {
+                self.capture.output.follow_clock().await?;
+                let front = &mut self.capture.output.front;
+                self.number = front.number;
                 front.reserved_lsn = front.reserved_lsn.max(transaction.commit_lsn + 1);
                 (self.transaction, self.is_visible) = (Some(transaction), false);
             }
@@ -150,49 +177,55 @@ impl Follower<'_, '_> {
                 (front.lsn, front.number, front.commit_lsn, front.commit_time_us) =
                     (end, self.number, commit_lsn, commit_time_us);
             }
-            Message::Relation { oid, has_full_identity, columns } => {
-                Box::pin(self.describe(oid, has_full_identity, columns)).await?
+            Message::Relation(message) => {
+                let (oid, xid) = (message.oid, self.transaction.ok_or(Malformed)?.xid);
+                self.relations.remove(&oid);
+                let described = Box::pin(relation::describe(self.capture, message, xid)).await?;
+                self.relations.extend(described.map(|described| (oid, described)));
             }
             Message::Change(change) => self.change(change).await?,
-            Message::Truncate { lsn, oids } => {
-                for oid in oids {
-                    let event = Event { op: b't', ..self.next_event(lsn)? };
-                    self.relations.get(&oid).map(|relation| self.capture.output.push(relation, event)).transpose()?;
-                }
-            }
+            Message::Truncate { lsn, oids } => oids.into_iter().try_for_each(|oid| self.truncate(lsn, oid))?,
         }
         Ok(())
     }
 
-    async fn describe(&mut self, oid: u32, has_full_identity: bool, mut columns: Vec<Column>) -> Result<(), Stall> {
-        let Some(index) = self.capture.output.front.tables.iter().position(|table| table.oid == oid) else {
-            return Ok(());
-        };
-        // With REPLICA IDENTITY FULL, the message calls every column a key. The catalog has today's key, which may have been renamed.
-        if has_full_identity {
-            self.capture.read_tables().await?;
-            let current = self.capture.table(oid).map(|table| table.columns()).unwrap_or_default();
-            let position =
-                |(nth, key): (usize, &Column)| columns.iter().position(|column| column.name == key.name).unwrap_or(nth);
-            let key = Vec::from_iter(current.iter().enumerate().filter(|(_, column)| column.is_key).map(position));
-            columns.iter_mut().enumerate().for_each(|(nth, column)| column.is_key = key.contains(&nth));
+    /// The new generation is the event's number, so every attempt gives the later events the same one.
+    fn truncate(&mut self, lsn: u64, oid: u32) -> Result<(), Stall> {
+        let (event, output) = (Event { op: b't', ..self.next_event(lsn)? }, &mut self.capture.output);
+        let Some(Described { index, relation, .. }) = self.relations.get_mut(&oid) else { return Ok(()) };
+        let entry = &mut output.front.tables[*index];
+        if let Some(tracked) = entry.tracked.as_mut().filter(|tracked| event.number > tracked.generation) {
+            tracked.generation = event.number;
+            tracked.is_truncated = true;
+            tracked.lacks_changes = false;
+            relation.set_generation(entry, Phase::Truncated);
         }
-        self.relations.insert(oid, self.capture.relation(index, columns));
-        Ok(())
+        output.push(relation, event)
+    }
+
+    async fn change(&mut self, mut change: RowChange<'_>) -> Result<(), Stall> {
+        let first = self.next_event(change.lsn)?;
+        let last = if change.old.is_empty() || change.new.is_empty() { first } else { self.next_event(change.lsn)? };
+        let is_new = last.number > self.capture.output.front.acknowledged_number;
+        let Some(described) = self.relations.get(&change.oid).filter(|_| is_new) else { return Ok(()) };
+        for row in [&mut change.old, &mut change.new] {
+            let mut verdicts = described.is_included.iter();
+            row.retain(|_| *verdicts.next().unwrap_or(&true));
+        }
+        change.is_old_whole &= described.has_whole_old_rows;
+        let Some(transcoder) = &mut self.capture.transcoder else { return self.push(change, first, last).await };
+        let old = transcoder.row(&mut self.capture.sql, &change.old).await?;
+        let new = transcoder.row(&mut self.capture.sql, &change.new).await?;
+        let is_old_whole = change.is_old_whole && !old.cells().contains(&Cell::Undecodable);
+        self.push(RowChange { old: old.cells(), new: new.cells(), is_old_whole, ..change }, first, last).await
     }
 
     /// A changed key gives a delete and a create, because the two keys may be in different shards.
-    async fn change(&mut self, change: RowChange<'_>) -> Result<(), Stall> {
+    async fn push(&mut self, change: RowChange<'_>, first: Event<'static>, last: Event<'static>) -> Result<(), Stall> {
         let selected;
-        let RowChange { lsn, oid, is_insert, old, is_old_whole, new } = change;
+        let RowChange { oid, is_insert, old, is_old_whole, new, .. } = change;
         let mut new: Vec<Cell> = new;
-        let first = self.next_event(lsn)?;
-        let last = if old.is_empty() || new.is_empty() { first } else { self.next_event(lsn)? };
-        let Some(relation) =
-            self.relations.get(&oid).filter(|_| last.number > self.capture.output.front.acknowledged_number)
-        else {
-            return Ok(());
-        };
+        let Described { index, relation, .. } = &self.relations[&oid];
         for (cell, before) in
             new.iter_mut().zip(&old).filter(|(cell, before)| **cell == Cell::Unchanged && **before != Cell::Null)
         {
@@ -200,14 +233,23 @@ impl Follower<'_, '_> {
         }
         let changes_key = relation.key(&old).zip(relation.key(&new)).any(|((_, before), (_, after))| before != after);
         // Readers of the stream have no earlier record of this key to take the values from.
-        let is_unread = |capture: &Capture| {
-            capture.output.front.tables.iter().any(|table| table.oid == oid && table.needs_snapshot)
-        };
-        if new.contains(&Cell::Unchanged) && (changes_key || is_insert || is_unread(self.capture)) {
-            let xid = first.xid.filter(|_| !std::mem::replace(&mut self.is_visible, true));
-            selected = Box::pin(select_unchanged(self.capture, oid, relation, &new, xid)).await?;
-            let values = selected.as_deref().map(pgoutput::data_row).transpose()?.unwrap_or_default();
-            new.iter_mut().filter(|cell| **cell == Cell::Unchanged).zip(values).for_each(|(cell, value)| *cell = value);
+        let is_unknown = changes_key || is_insert || self.capture.output.front.tables[*index].needs_snapshot;
+        let needs_all = is_unknown || self.capture.runner.spec.tracking.is_some_and(|tracking| tracking.whole_rows);
+        if needs_all && new.contains(&Cell::Unchanged) {
+            if let Some(xid) = first.xid.filter(|_| !std::mem::replace(&mut self.is_visible, true)) {
+                wait_until_visible(&mut self.capture.sql, xid).await?;
+                self.current.clear();
+            }
+            if let Entry::Vacant(entry) = self.current.entry(oid) {
+                entry.insert(self.capture.read_table(oid).await?);
+            }
+            selected = match &self.current[&oid] {
+                Some(table) => Box::pin(select_unchanged(self.capture, table, relation, &new)).await?,
+                None => Vec::new(),
+            };
+            for (position, value) in &selected {
+                new[*position] = value.cells()[0];
+            }
         }
         let output = &mut self.capture.output;
         if new.is_empty() || changes_key {
@@ -231,53 +273,53 @@ impl Follower<'_, '_> {
     }
 }
 
-/// The current values of a row's unchanged cells. If they are newer than the change, a later change has them too. `None` if the row
-/// or a column is gone.
+/// The current values of a row's unchanged cells, each with its position. If they are newer than the change, a later change has them
+/// too. A value is missing if its row or its column is gone.
 async fn select_unchanged(
     capture: &mut Capture<'_>,
-    oid: u32,
+    table: &Table,
     relation: &Relation,
     row: &[Cell<'_>],
-    xid: Option<u32>,
-) -> Result<Option<Bytes>, Stall> {
-    if let Some(xid) = xid {
-        wait_until_visible(&mut capture.sql, xid).await?;
-        capture.read_tables().await?;
-    }
-    let Some(table) = capture.table(oid) else { return Ok(None) };
-    let wanted = Vec::from_iter(relation.columns.iter().zip(row).filter(|(_, cell)| **cell == Cell::Unchanged));
-    let (key, current) = (Vec::from_iter(relation.key(row)), table.columns());
-    let exists = |(column, _): &(&Column, &Cell)| {
-        current.iter().any(|other| (&other.name, other.type_oid) == (&column.name, column.type_oid))
+) -> Result<Vec<(usize, Converted)>, Stall> {
+    let current_name = |column: &Column| {
+        let by_name =
+            || table.attributes.iter().find(|today| (&today.name, today.type_oid) == (&column.name, column.type_oid));
+        let attribute = if column.id == 0 { by_name() } else { table.attribute(column.id) };
+        attribute.map(|attribute| escape_identifier(&attribute.name))
     };
-    if key.is_empty() || !wanted.iter().chain(&key).all(exists) {
-        return Ok(None);
+    let unchanged = relation.columns.iter().enumerate().filter(|(position, _)| row[*position] == Cell::Unchanged);
+    let (positions, names): (Vec<usize>, Vec<String>) =
+        unchanged.filter_map(|(position, column)| Some((position, current_name(column)?))).unzip();
+    let condition = |(column, cell): (&Column, &Cell)| match cell {
+        Cell::Text(_) => Some(format!("{} = {}", current_name(column)?, escape_literal(&cell.text()))),
+        _ => None,
+    };
+    let conditions: Vec<String> = relation.key(row).map(condition).collect::<Option<_>>().unwrap_or_default();
+    let mut values = Vec::new();
+    if conditions.is_empty() || names.is_empty() {
+        return Ok(values);
     }
-    let names = Vec::from_iter(wanted.iter().map(|(column, _)| escape_identifier(&column.name)));
-    let matches = Vec::from_iter(
-        key.iter()
-            .map(|(column, cell)| format!("{} = {}", escape_identifier(&column.name), escape_literal(&cell.text()))),
-    );
-    let select = format!("SELECT {} FROM {} WHERE {}", names.join(", "), table.without_heirs(), matches.join(" AND "));
-    capture.sql.start(&select).await?;
+    let select =
+        format!("SELECT {} FROM {} WHERE {}", names.join(", "), table.without_heirs(), conditions.join(" AND "));
+    capture.sql.start(&if capture.transcoder.is_some() { Transcoder::raw(&select) } else { select }).await?;
     let mut found = None;
-    while let Some(row) = capture.sql.next_row().await? {
-        found = Some(row);
-    }
-    Ok(found)
-}
-
-/// The WAL has a commit before other sessions see it: much earlier, if it waits for a synchronous standby.
-async fn wait_until_visible(sql: &mut Connection, xid: u32) -> Result<(), Stall> {
-    for _ in 0..VISIBILITY_POLLS_MAX {
-        if sql
-            .query(&format!("SELECT 1 FROM pg_locks WHERE transactionid = '{xid}' AND mode = 'ExclusiveLock'"))
-            .await?
-            .is_empty()
-        {
-            return Ok(());
+    loop {
+        match capture.sql.try_next_row().await? {
+            Ok(Some(row)) => found = Some(row),
+            Ok(None) => break,
+            // The key has got a type that can't hold its former value.
+            Err(refusal) if refusal.is_about_data() => break,
+            Err(refusal) => return Err(refusal.stall),
         }
-        sleep(LINGER).await;
     }
-    Err(Stall(format!("transaction {xid} waits for a synchronous standby")))
+    for (position, cell) in
+        positions.into_iter().zip(found.as_deref().map(pgoutput::data_row).transpose()?.unwrap_or_default())
+    {
+        let value = match &mut capture.transcoder {
+            Some(transcoder) => transcoder.row(&mut capture.sql, &[cell]).await?,
+            None => Converted::copy_of(&[cell]),
+        };
+        values.push((position, value));
+    }
+    Ok(values)
 }

@@ -1,6 +1,7 @@
 //! A connection that speaks PostgreSQL's simple query protocol and its replication protocol, which tokio-postgres lacks.
 //!
-//! Invariant: on every connection, a value has the same text, whatever the server's or the user's settings.
+//! Invariant: on every connection, a value has the same text, whatever the server's or the user's settings. Only `money`
+//! follows `lc_monetary`, which decides what its stored number means.
 
 use std::error::Error;
 use std::time::Duration;
@@ -35,10 +36,11 @@ const SETTINGS: [(&str, &str); 13] = [
     ("TimeZone", "UTC"),
     ("extra_float_digits", "3"),
     ("bytea_output", "hex"),
-    ("lc_monetary", "C"),
     // Fail instead of leaving rows out.
     ("row_security", "off"),
     ("lock_timeout", "30s"),
+    // Compiling the queries of the catalog would take much longer than running them.
+    ("jit", "off"),
     // A throttled stream makes the worker pause for any time. A successor ends the sessions of a dead worker.
     // `wal_sender_timeout` stays on: without it, the server's shutdown would wait for a frozen worker for ever.
     ("statement_timeout", "0"),
@@ -63,16 +65,40 @@ pub struct Connection {
     received: BytesMut,
     /// When it began to wait for the next bytes.
     silent_since: Option<Instant>,
+    pub silence_max: Duration,
     message_bytes_max: usize,
     address: String,
+    /// The SQLSTATE of the error with which the server has ended the current query.
+    error_code: Option<String>,
+}
+
+/// An error after which the connection can run further queries.
+pub struct Refusal {
+    /// Its SQLSTATE.
+    code: String,
+    pub stall: Stall,
+}
+
+impl Refusal {
+    /// Whether it is a data exception, such as an invalid value or a character that UTF-8 lacks.
+    pub fn is_about_data(&self) -> bool {
+        self.code.starts_with("22")
+    }
 }
 
 impl Connection {
     pub async fn open(config: &Config, mode: Mode, message_bytes_max: usize) -> Result<Connection, Stall> {
         let open = async {
             let (socket, address) = (connect(config).await?, config.address.clone());
-            let mut connection =
-                Connection { socket, received: BytesMut::new(), silent_since: None, message_bytes_max, address };
+            let mut connection = Connection {
+                socket,
+                received: BytesMut::new(),
+                silent_since: None,
+                silence_max: SILENCE_MAX,
+                message_bytes_max,
+                address,
+                error_code: None,
+            };
             connection.log_in(&config.client, mode).await.map(|()| connection)
         };
         let opened = timeout(2 * CONNECT_TIMEOUT, open).await.unwrap_or_else(|_| Err("no response".into()));
@@ -122,6 +148,29 @@ impl Connection {
             rows.push(pgoutput::data_row(&row)?.iter().map(Cell::text).collect());
         }
         Ok(rows)
+    }
+
+    /// Like `query`, but returns the server's error as a value.
+    pub async fn try_query(&mut self, sql: &str) -> Result<Result<Vec<Vec<String>>, Refusal>, Stall> {
+        let result = self.query(sql).await;
+        self.recover(result).await
+    }
+
+    /// Like `next_row`, but returns the server's error as a value.
+    pub async fn try_next_row(&mut self) -> Result<Result<Option<Bytes>, Refusal>, Stall> {
+        let result = self.next_row().await;
+        self.recover(result).await
+    }
+
+    /// After the server's error, reads up to the query's end. A fatal error has closed the connection instead.
+    async fn recover<T>(&mut self, result: Result<T, Stall>) -> Result<Result<T, Refusal>, Stall> {
+        match (result, self.error_code.take()) {
+            (Err(stall), Some(code)) => match self.next_row().await {
+                Ok(_) => Ok(Err(Refusal { code, stall })),
+                Err(_) => Err(stall),
+            },
+            (result, _) => result.map(Ok),
+        }
     }
 
     /// Reads each row into a struct, by the names of the columns.
@@ -182,10 +231,10 @@ impl Connection {
     /// Waits for more bytes. Cancel-safe.
     pub async fn receive(&mut self) -> Result<(), Stall> {
         self.received.reserve(READ_BYTES);
-        let deadline = *self.silent_since.get_or_insert_with(Instant::now) + SILENCE_MAX;
+        let deadline = *self.silent_since.get_or_insert_with(Instant::now) + self.silence_max;
         let read = timeout_at(deadline, self.socket.read_buf(&mut self.received)).await;
         self.silent_since = None;
-        match read.map_err(|_| self.stall(format!("no response within {SILENCE_MAX:?}")))? {
+        match read.map_err(|_| self.stall(format!("no response within {:?}", self.silence_max)))? {
             Ok(0) => Err(self.stall("it has closed the connection")),
             read => read.map(drop).map_err(|error| self.stall(error)),
         }
@@ -216,6 +265,8 @@ impl Connection {
         if kind != b'E' {
             return Ok(Some((kind, body)));
         }
+        let code = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
+        self.error_code = code.map(|code| String::from_utf8_lossy(code).into());
         // The message and the hint. The detail and the context may quote rows.
         let fields = body.split(|byte| *byte == 0).filter(|field| matches!(field.first(), Some(b'M' | b'H')));
         Err(self.stall(Vec::from_iter(fields.map(|field| String::from_utf8_lossy(&field[1..]))).join(". ")))

@@ -3,16 +3,19 @@
 //! Invariant: a record's partition key depends only on the table's name in the spec and on the row's key, and differs between rows.
 
 use braid_client::PutRecord;
-use braid_pipeline::TableName;
+use braid_env::time::wall_ms;
+use braid_pipeline::change::{Definition, Phase, SNAPSHOT_END, Tracked, UNCHANGED};
+use braid_pipeline::{SourceTable, TableName};
 use braid_stream::limits::{PARTITION_KEY_CHARS_MAX, RECORD_BYTES_CEILING};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::SourceRunner;
+use super::catalog::Table;
 use super::pgoutput::{Cell, Column};
 use super::value::Encoding;
-use crate::change::UNCHANGED;
 
 /// The columns of one table at one time.
 pub struct Relation {
@@ -20,13 +23,15 @@ pub struct Relation {
     pub columns: Vec<Column>,
     /// For each column: `"NAME":`, and how to write its values.
     members: Vec<(String, Encoding)>,
-    /// The part of `source` that all events share.
+    /// The part of `source` that all events share, without the definition.
     origin: String,
+    definition: Definition,
+    definition_json: String,
 }
 
 #[derive(Copy, Clone, Default)]
 pub struct Event<'a> {
-    /// `r` for a row of a snapshot, `c`, `u`, `d`, or `t` for a truncation.
+    /// `r` for a row of a snapshot, `c`, `u`, `d`, `t` for a truncation, or `m` for an announcement.
     pub op: u8,
     /// Empty for null.
     pub before: &'a [Cell<'a>],
@@ -35,17 +40,38 @@ pub struct Event<'a> {
     pub is_before_whole: bool,
     pub number: u64,
     pub lsn: u64,
-    /// `None` in a snapshot.
+    /// `None` unless it comes from the WAL.
     pub xid: Option<u32>,
+    pub ends_snapshot: bool,
     pub commit_ms: u64,
     pub read_ms: u64,
 }
 
+impl Event<'_> {
+    pub fn outside_of_wal(op: u8, number: u64, lsn: u64) -> Event<'static> {
+        Event { op, number, lsn, commit_ms: wall_ms(), read_ms: wall_ms(), ..Event::default() }
+    }
+}
+
 impl Relation {
-    pub fn new(source: &str, database: &str, name: &TableName, columns: Vec<Column>) -> Relation {
-        let [source, database, schema, table] = [source, database, &name.schema, &name.table].map(|text| json!(text));
+    /// `key_order` has ids in the order of the table's index.
+    pub fn new(
+        runner: &SourceRunner<'_>,
+        name: &TableName,
+        entry: &SourceTable,
+        columns: Vec<Column>,
+        key_order: &[u32],
+    ) -> Relation {
+        let (context, database) = (&runner.candidate.context, runner.config.client.get_dbname().unwrap_or_default());
+        let [source, database, schema, table] =
+            [&*context.name, database, &name.schema, &name.table].map(|text| json!(text));
         let key = Value::from_iter(columns.iter().filter(|column| column.is_key).map(|column| &*column.name));
-        Relation {
+        let definition = Definition {
+            columns: columns.iter().map(|column| column.name.clone()).collect(),
+            types: columns.iter().map(|column| column.type_name.clone()).collect(),
+            tracked: entry.tracked.as_ref().map(|_| track(&context.uid, entry.oid, &columns, key_order)),
+        };
+        let mut relation = Relation {
             name: name.to_string(),
             members: columns
                 .iter()
@@ -55,7 +81,42 @@ impl Relation {
                 r#","source":{{"connector":"postgresql","name":{source},"db":{database},"schema":{schema},"table":{table},"key":{key}"#
             ),
             columns,
+            definition,
+            definition_json: String::new(),
+        };
+        relation.set_generation(entry, phase(entry));
+        relation
+    }
+
+    /// The table as the catalog describes it, without its excluded columns.
+    pub fn of_table(runner: &SourceRunner<'_>, entry: &SourceTable, table: &Table) -> Relation {
+        let (name, mut columns) = (table.name(), table.columns());
+        let excluded_names = runner.selection.excluded_columns(&name);
+        let excluded_ids = entry.tracked.as_ref().map_or(&[][..], |tracked| &tracked.excluded);
+        columns.retain(|column| !excluded_ids.contains(&column.id) && !excluded_names.contains(column.name.as_str()));
+        Relation::new(runner, &name, entry, columns, &table.key_ids())
+    }
+
+    pub fn dropped(runner: &SourceRunner<'_>, name: &TableName, entry: &SourceTable) -> Relation {
+        let mut relation = Relation::new(runner, name, entry, Vec::new(), &[]);
+        relation.set_generation(entry, Phase::Dropped);
+        relation
+    }
+
+    pub fn set_generation(&mut self, entry: &SourceTable, phase: Phase) {
+        if let (Some(sent), Some(stored)) = (&mut self.definition.tracked, &entry.tracked) {
+            sent.generation = stored.generation;
+            sent.reload = stored.reload_version;
+            sent.phase = phase;
         }
+        self.definition_json = serde_json::to_string(&self.definition).expect("all keys are strings");
+    }
+
+    /// The names of the columns whose values can't be written.
+    pub fn undecodable(&self, event: &Event) -> Vec<&str> {
+        let before = self.columns.iter().zip(event.before).filter(|(column, _)| column.is_key);
+        let cells = self.columns.iter().zip(event.after).chain(before);
+        cells.filter(|(_, cell)| **cell == Cell::Undecodable).map(|(column, _)| column.name.as_str()).collect()
     }
 
     /// The cells of a row's key.
@@ -118,7 +179,14 @@ impl Relation {
         json.extend_from_slice(br#","after":"#);
         self.write_row(event.after, true, json);
         json.extend_from_slice(self.origin.as_bytes());
-        json.extend_from_slice(if event.xid.is_some() { br#","snapshot":"false""# } else { br#","snapshot":"true""# });
+        let snapshot = match event.op {
+            b'm' if event.ends_snapshot => SNAPSHOT_END,
+            b'r' | b't' if event.xid.is_none() => "true",
+            _ => "false",
+        };
+        for part in [r#","definition":"#, &self.definition_json, r#","snapshot":""#, snapshot, "\""] {
+            json.extend_from_slice(part.as_bytes());
+        }
         number(r#","ts_ms":"#, Some(event.commit_ms), json);
         number(r#","txId":"#, event.xid.map(u64::from), json);
         number(r#","lsn":"#, Some(event.lsn), json);
@@ -138,10 +206,33 @@ impl Relation {
             json.extend_from_slice(name.as_bytes());
             match cell {
                 Cell::Null => json.extend_from_slice(b"null"),
-                Cell::Unchanged => json.extend_from_slice(UNCHANGED.as_bytes()),
+                Cell::Unchanged | Cell::Undecodable => json.extend_from_slice(UNCHANGED.as_bytes()),
                 Cell::Text(text) => encoding.write(text, json),
             }
         }
         json.extend_from_slice(if separator == b'{' { b"null" } else { b"}" });
+    }
+}
+
+fn track(source: &str, oid: u32, columns: &[Column], key_order: &[u32]) -> Tracked {
+    let mut tracked = Tracked { source: source.into(), oid, ..Tracked::default() };
+    let has_ids = columns.iter().all(|column| column.id != 0) && columns.iter().any(|column| column.is_key);
+    if !has_ids {
+        return tracked;
+    }
+    tracked.ids = columns.iter().map(|column| column.id).collect();
+    tracked.key = columns.iter().filter(|column| column.is_key).map(|column| column.id).collect();
+    tracked.key.sort_by_key(|id| key_order.iter().position(|other| other == id));
+    if columns.iter().any(|column| column.default.is_some()) {
+        tracked.defaults = columns.iter().map(|column| column.default.clone()).collect();
+    }
+    tracked
+}
+
+fn phase(entry: &SourceTable) -> Phase {
+    match &entry.tracked {
+        Some(tracked) if tracked.is_truncated => Phase::Truncated,
+        _ if entry.needs_snapshot => Phase::Loading,
+        _ => Phase::Loaded,
     }
 }

@@ -3,29 +3,41 @@
 //! | | |
 //! |---|---|
 //! | `capture` | the order of the steps, and the periodic checks |
-//! | `snapshot`, `changes` | read the rows, and the replication stream |
-//! | `output` | the exactly-once protocol: checkpoints and numbered records |
+//! | `tables`, `shape` | which tables to read; what a migration has done to one |
+//! | `changes`, `relation` | read the replication stream |
+//! | `synchronization`, `snapshot`, `reading` | read the catalog and the rows at one position of it |
+//! | `verify`, `comparison` | compare the database with a copy |
+//! | `output`, `checkpoint` | the exactly-once protocol: checkpoints and numbered records |
 //! | `feedback` | which positions the database is told, and when |
 //! | `slot`, `catalog` | what the database must have, and whether it still is the one that was read |
 //! | `event`, `value` | Debezium's envelope |
-//! | `connection`, `pgoutput` | the wire formats |
+//! | `connection`, `pgoutput`, `transcoder` | the wire formats |
 
 mod capture;
 mod catalog;
 mod changes;
+mod checkpoint;
+mod comparison;
 mod connection;
 mod event;
 mod feedback;
 mod output;
 mod pgoutput;
+mod reading;
+mod relation;
+mod shape;
 mod slot;
 mod snapshot;
+mod synchronization;
+mod tables;
+mod transcoder;
 mod value;
+mod verify;
 
 use std::time::Duration;
 
 use braid_client::ShardLease;
-use braid_pipeline::{Progress, Source, TableDefinitions};
+use braid_pipeline::{Progress, Selection, Source, SourceState};
 use futures_util::FutureExt;
 use tokio::time::sleep;
 
@@ -42,6 +54,7 @@ const READY_POLL: Duration = Duration::from_millis(200);
 struct SourceRunner<'a> {
     candidate: &'a Candidate,
     spec: Source,
+    selection: Selection,
     config: Config,
     slot: String,
 }
@@ -58,22 +71,33 @@ pub(super) async fn run(candidate: Candidate) {
 impl<'a> SourceRunner<'a> {
     async fn open(candidate: &'a Candidate) -> Result<SourceRunner<'a>, Stall> {
         let spec: Source = decode(&candidate.resource.spec)?;
-        let config = Config::new(&candidate.context, &spec.url)?;
-        let runner = SourceRunner { candidate, spec, config, slot: Source::slot_name(&candidate.resource.uid) };
+        let config = Config::new(&candidate.context.worker, &spec.url, &candidate.context.secrets)?;
+        let selection = spec.selection();
+        let runner =
+            SourceRunner { candidate, spec, selection, config, slot: Source::slot_name(&candidate.resource.uid) };
         runner.connect(Mode::Sql).await.map(|_| runner)
     }
 
     async fn connect(&self, mode: Mode) -> Result<Connection, Stall> {
+        self.connect_to(&self.config, mode).await
+    }
+
+    async fn connect_to(&self, config: &Config, mode: Mode) -> Result<Connection, Stall> {
         // A row is in memory up to four times: as it arrives, in the growing buffer, and with JSON's escapes.
-        Connection::open(&self.config, mode, self.candidate.context.worker.config.memory_bytes as usize / 4).await
+        Connection::open(config, mode, self.candidate.context.worker.config.memory_bytes as usize / 4).await
     }
 
     fn publication(&self) -> &str {
         if self.spec.publication.is_empty() { &self.slot } else { &self.spec.publication }
     }
 
-    /// The version of the resource at the operator's last decision, or 0.
+    /// Like `newest_decision`, but the reload of one table counts too.
     fn newest_resolution(&self) -> u64 {
+        self.spec.reloaded_tables.values().copied().fold(self.newest_decision(), u64::max)
+    }
+
+    /// The version of the resource at the operator's last decision about all tables, or 0.
+    fn newest_decision(&self) -> u64 {
         self.spec.resolutions.map_or(0, |decided| decided.reload_version.max(decided.accept_loss_version))
     }
 
@@ -85,12 +109,21 @@ impl<'a> SourceRunner<'a> {
         newest == 0 || self.candidate.newest_checkpoint().await.map_err(report).is_ok_and(is_applied)
     }
 
-    /// "Running" promises that later changes are captured. The elected worker stores the tables' definitions once they are.
+    /// Whether the elected worker has the spec's tables in its slot.
+    async fn has_tables(&self) -> bool {
+        if self.spec.tracking.is_some() {
+            let leased = self.candidate.newest_checkpoint().await.ok().and_then(|progress| progress.source);
+            return leased.is_some_and(|source| source.applied_version >= self.candidate.resource.version);
+        }
+        let state = self.candidate.context.state.load().await.unwrap_or_default().1;
+        let known = SourceState::decode(&state).unwrap_or_default().definitions;
+        self.spec.tables.iter().all(|table| known.contains_key(table))
+    }
+
+    /// "Running" promises that later changes are captured.
     async fn report_ready(&self) {
         loop {
-            let state = self.candidate.context.state.load().await.unwrap_or_default().1;
-            let known: TableDefinitions = serde_json::from_slice(&state).unwrap_or_default();
-            if self.spec.tables.iter().all(|table| known.contains_key(table)) && self.is_resolved().await {
+            if self.has_tables().await && self.is_resolved().await {
                 self.candidate.health.checked(Ok(()));
                 return std::future::pending().await;
             }

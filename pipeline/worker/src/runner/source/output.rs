@@ -8,32 +8,41 @@
 //! Invariant: from a stored position on, the database sends the same changes again, and they get the same numbers. So the numbers
 //! tell a successor which records the stream has. The database is told only positions that are stored.
 
+use std::time::Duration;
+
 use braid_client::{Offset, Producer, ProducerOptions, PutAllFuture, PutRecord, SequenceNumber, ShardLease};
-use braid_pipeline::{Counts, Failure, Message, Progress, SourceProgress};
+use braid_env::time::wall_ms;
+use braid_pipeline::{Counts, Failure, SourceProgress, TableDefinitions};
 use braid_stream::limits::{MIB, RECORD_BYTES_CEILING};
 
+use super::SourceRunner;
+use super::checkpoint::Checkpoints;
 use super::event::{Event, Relation};
 use crate::runner::election::Candidate;
-use crate::runner::health::Part;
 use crate::runner::rows::error_record;
-use crate::stall::Stall;
+use crate::stall::{Stall, printable};
 
 /// One shard takes a chunk within ten seconds. Two chunks are in memory.
 pub const CHUNK_RECORDS_MAX: usize = 8_192;
 const CHUNK_BYTES_MAX: usize = 4 * MIB as usize;
+/// How far the numbers may fall behind the clock while records keep coming. Catching up ends a chunk early.
+const CLOCK_LAG_MAX_US: u64 = 100_000;
 
 pub struct Output<'a> {
     candidate: &'a Candidate,
-    lease: &'a ShardLease,
+    checkpoints: Checkpoints<'a>,
     producer: Producer,
     failure_producer: Producer,
     record_bytes_max: u64,
+    /// Of the stream.
+    pub retention: Duration,
     /// The checkpoint for the time when all pushed records are acknowledged.
     pub front: SourceProgress,
     pub stored: SourceProgress,
     chunk: Chunk,
-    /// With the front after it.
-    in_flight: Option<(PutAllFuture, SourceProgress)>,
+    /// The front before the chunk. It is stored before the chunk is sent.
+    before_chunk: SourceProgress,
+    in_flight: Option<PutAllFuture>,
     scratch: Vec<u8>,
 }
 
@@ -48,39 +57,80 @@ struct Chunk {
 impl<'a> Output<'a> {
     /// Fences the producers of earlier holders.
     pub async fn open(
-        candidate: &'a Candidate,
+        runner: &'a SourceRunner<'a>,
         lease: &'a ShardLease,
-        stored: SourceProgress,
+        leased: SourceProgress,
     ) -> Result<Output<'a>, Stall> {
-        let Candidate { client, resource, .. } = candidate;
+        let candidate @ Candidate { client, resource, .. } = runner.candidate;
         let options = ProducerOptions::default().exactly_once(format!("source.{}", resource.uid));
-        let mut output = Output {
+        let stream = client.stream(&resource.source).describe().await?;
+        let producer = client.stream(&resource.source).producer(options.clone()).await?;
+        let failure_producer = client.stream(&resource.error_stream).producer(options).await?;
+        // Its commit proves that these producers are older than any successor's.
+        let (checkpoints, stored) = Checkpoints::open(candidate, lease, leased, runner.spec.tracking.is_some()).await?;
+        Ok(Output {
             candidate,
-            lease,
-            record_bytes_max: client.stream(&resource.source).describe().await?.limits.record_bytes_max,
-            producer: client.stream(&resource.source).producer(options.clone()).await?,
-            failure_producer: client.stream(&resource.error_stream).producer(options).await?,
+            checkpoints,
+            producer,
+            failure_producer,
+            record_bytes_max: stream.limits.record_bytes_max,
+            retention: stream.retention,
             front: stored.clone(),
+            before_chunk: stored.clone(),
             stored,
             chunk: Chunk::default(),
             in_flight: None,
             scratch: Vec::new(),
-        };
-        // A commit after opening proves that these producers are older than any successor's.
-        output.commit(output.front.clone()).await.map(|()| output)
+        })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.chunk.records.is_empty()
+        self.chunk.records.is_empty() && self.chunk.failures.is_empty()
     }
 
     pub fn is_full(&self) -> bool {
-        self.chunk.records.len() >= CHUNK_RECORDS_MAX || self.chunk.bytes >= CHUNK_BYTES_MAX
+        self.chunk.records.len() + self.chunk.failures.len() >= CHUNK_RECORDS_MAX || self.chunk.bytes >= CHUNK_BYTES_MAX
+    }
+
+    /// Lets the next number be the time in µs, so that upserts can order it among plain records and those of other sources. Only
+    /// between two transactions.
+    pub async fn follow_clock(&mut self) -> Result<(), Stall> {
+        let now_us = wall_ms() * 1000;
+        // An earlier attempt has given numbers to the changes that follow.
+        let is_repeating = self.front.number < self.front.reserved_number;
+        let lag_max_us = if self.is_empty() { 0 } else { CLOCK_LAG_MAX_US };
+        if is_repeating || now_us <= self.front.number + lag_max_us {
+            return Ok(());
+        }
+        if !self.is_empty() {
+            self.flush().await?;
+        }
+        self.front.number = now_us;
+        self.before_chunk.clone_from(&self.front);
+        Ok(())
+    }
+
+    /// For an event that does not come from the WAL.
+    pub fn next_number(&mut self) -> u64 {
+        self.front.number += 1;
+        self.front.number
+    }
+
+    pub async fn store_definitions(&mut self, definitions: TableDefinitions) -> Result<(), Stall> {
+        self.checkpoints.store_definitions(definitions).await
     }
 
     /// Passes over an event that the stream has.
     pub fn push(&mut self, relation: &Relation, event: Event) -> Result<(), Stall> {
         if event.number <= self.front.acknowledged_number {
+            return Ok(());
+        }
+        let undecodable = relation.undecodable(&event);
+        if !undecodable.is_empty() {
+            let key = relation.partition_key(if event.after.is_empty() { event.before } else { event.after });
+            let message =
+                format!("the row {key} is left out: UTF-8 has no character for a byte of {}", undecodable.join(", "));
+            self.fail(&key, &event, "Source.UndecodableValue", message);
             return Ok(());
         }
         let (record, omitted) = relation.record(event, &mut self.scratch);
@@ -92,10 +142,11 @@ impl<'a> Output<'a> {
             )));
         }
         self.front.acknowledged_number = event.number;
-        self.count(Counts { delivered: 1, failed: (!omitted.is_empty()).into(), ..Counts::default() });
+        self.count(Counts { delivered: 1, ..Counts::default() });
         if !omitted.is_empty() {
-            let failure = self.failure(&record, &event, &omitted);
-            self.chunk.failures.extend((!self.failure_producer.has_stored(&failure)).then_some(failure));
+            let (number, omitted) = (event.number, omitted.join(", "));
+            let message = format!("to fit into 10 MiB, the record with source.number {number} lacks {omitted}");
+            self.fail(record.partition_key(), &event, "Source.ValueTooLarge", message);
             self.scratch = Vec::new();
         }
         if !self.producer.has_stored(&record) {
@@ -113,11 +164,11 @@ impl<'a> Output<'a> {
     /// Steps 1 to 3. Without a record, it stores the front.
     pub async fn flush(&mut self) -> Result<(), Stall> {
         let Chunk { records, failures, has_snapshot, .. } = std::mem::take(&mut self.chunk);
-        let mut acknowledged = match self.in_flight.take() {
-            Some((outcome, front)) => outcome.await.map(|()| front).map_err(braid_client::Error::from)?,
-            None => self.stored.clone(),
-        };
+        if let Some(outcome) = self.in_flight.take() {
+            outcome.await.map_err(braid_client::Error::from)?;
+        }
         self.front.reserved_number = self.front.reserved_number.max(self.front.acknowledged_number);
+        let mut acknowledged = std::mem::replace(&mut self.before_chunk, self.front.clone());
         if records.is_empty() && failures.is_empty() {
             return if self.front == self.stored { Ok(()) } else { self.commit(self.front.clone()).await };
         }
@@ -129,7 +180,7 @@ impl<'a> Output<'a> {
         }
         self.commit(acknowledged).await?;
         self.failure_producer.put_all(failures).await.map_err(braid_client::Error::from)?;
-        self.in_flight = Some((self.producer.enqueue_all(records).await, self.front.clone()));
+        self.in_flight = Some(self.producer.enqueue_all(records).await);
         Ok(())
     }
 
@@ -140,12 +191,9 @@ impl<'a> Output<'a> {
     }
 
     async fn commit(&mut self, checkpoint: SourceProgress) -> Result<(), Stall> {
-        let (health, progress) =
-            (&self.candidate.health, Progress { source: Some(checkpoint.clone()), ..Progress::default() });
-        let result = self.lease.commit(None, false, progress.encode_to_vec().into()).await;
-        result.map_err(Stall::from).inspect_err(|stall| health.stall(Part::Commit, stall))?;
+        self.checkpoints.commit(&checkpoint).await?;
         let [before, after] = [&self.stored, &checkpoint].map(|progress| progress.counts.unwrap_or_default());
-        health.count(Counts {
+        self.candidate.health.count(Counts {
             delivered: after.delivered - before.delivered,
             failed: after.failed - before.failed,
             ..Counts::default()
@@ -154,25 +202,27 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    fn failure(&self, record: &PutRecord, event: &Event, omitted: &[String]) -> PutRecord {
+    fn fail(&mut self, partition_key: &str, event: &Event, code: &str, message: String) {
         let failure = Failure {
             resource: self.candidate.resource.uid.clone(),
             error_output_type: "source-failed".into(),
-            error_code: "Source.ValueTooLarge".into(),
-            error_message: format!(
-                "to fit into 10 MiB, the record with source.number {} lacks {}",
-                event.number,
-                omitted.join(", ")
-            ),
+            error_code: code.into(),
+            error_message: printable(&message),
             attempts_made: 1,
             arrival_timestamp: event.commit_ms,
             attempt_ending_timestamp: event.read_ms,
             // Readers of failures need one, and the record has none yet.
             sequence_number: SequenceNumber { created_s: 0, shard_index: 0, offset: Offset(0), arrival_s: 0 }
                 .to_string(),
-            partition_key: record.partition_key().into(),
+            partition_key: partition_key.into(),
             ..Failure::default()
         };
-        error_record(&failure, RECORD_BYTES_CEILING).number(event.number)
+        let record = error_record(&failure, RECORD_BYTES_CEILING).number(event.number);
+        self.front.acknowledged_number = event.number;
+        self.count(Counts { failed: 1, ..Counts::default() });
+        if !self.failure_producer.has_stored(&record) {
+            self.chunk.failures.push(record);
+            self.chunk.has_snapshot |= event.xid.is_none();
+        }
     }
 }

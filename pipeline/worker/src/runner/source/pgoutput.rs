@@ -14,11 +14,7 @@ pub enum Message<'a> {
     /// With the LSN after the commit.
     Commit(u64),
     /// Comes before a table's first change, and after DDL.
-    Relation {
-        oid: u32,
-        has_full_identity: bool,
-        columns: Vec<Column>,
-    },
+    Relation(RelationMessage<'a>),
     Change(RowChange<'a>),
     Truncate {
         lsn: u64,
@@ -36,11 +32,28 @@ pub struct Transaction {
     pub xid: u32,
 }
 
-#[derive(Clone)]
+/// Its names are in the connection's encoding.
+pub struct RelationMessage<'a> {
+    pub oid: u32,
+    pub schema: &'a [u8],
+    pub table: &'a [u8],
+    pub has_full_identity: bool,
+    /// Each name, and what else the message says about its column.
+    pub columns: Vec<(&'a [u8], Column)>,
+}
+
+#[derive(Clone, Default)]
 pub struct Column {
     pub name: String,
     pub type_oid: u32,
+    pub type_modifier: i32,
     pub is_key: bool,
+    /// The type for a copy. This and the next fields come from the catalog.
+    pub type_name: String,
+    /// Its number. 0 if unknown.
+    pub id: u32,
+    /// Its value in the rows that are older than it.
+    pub default: Option<String>,
 }
 
 pub struct RowChange<'a> {
@@ -60,6 +73,8 @@ pub enum Cell<'a> {
     Null,
     /// A TOASTed value that the change does not have.
     Unchanged,
+    /// A value that has no equivalent in UTF-8.
+    Undecodable,
     Text(&'a [u8]),
 }
 
@@ -105,14 +120,16 @@ pub fn data_row(mut input: &[u8]) -> Result<Vec<Cell<'_>>, Malformed> {
     (0..input.try_get_u16()?).map(|_| counted(&mut input)).collect()
 }
 
-fn relation(input: &mut &[u8]) -> Result<Message<'static>, Malformed> {
-    let (oid, _schema, _table, identity) = (input.try_get_u32()?, name(input)?, name(input)?, input.try_get_u8()?);
+fn relation<'a>(input: &mut &'a [u8]) -> Result<Message<'a>, Malformed> {
+    let (oid, schema, table, identity) = (input.try_get_u32()?, name(input)?, name(input)?, input.try_get_u8()?);
     let mut columns = Vec::new();
     for _ in 0..input.try_get_u16()? {
-        columns.push(Column { is_key: input.try_get_u8()? == 1, name: name(input)?, type_oid: input.try_get_u32()? });
-        take(input, 4)?; // the type's modifier
+        let is_key = input.try_get_u8()? == 1;
+        let name = name(input)?;
+        let (type_oid, type_modifier) = (input.try_get_u32()?, input.try_get_i32()?);
+        columns.push((name, Column { is_key, type_oid, type_modifier, ..Column::default() }));
     }
-    Ok(Message::Relation { oid, has_full_identity: identity == b'f', columns })
+    Ok(Message::Relation(RelationMessage { oid, schema, table, has_full_identity: identity == b'f', columns }))
 }
 
 fn tuple<'a>(input: &mut &'a [u8]) -> Result<Vec<Cell<'a>>, Malformed> {
@@ -133,9 +150,9 @@ fn counted<'a>(input: &mut &'a [u8]) -> Result<Cell<'a>, Malformed> {
     usize::try_from(input.try_get_i32()?).map_or(Ok(Cell::Null), |bytes| take(input, bytes).map(Cell::Text))
 }
 
-fn name(input: &mut &[u8]) -> Result<String, Malformed> {
+fn name<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     let end = input.iter().position(|byte| *byte == 0).ok_or(Malformed)?;
-    Ok(String::from_utf8_lossy(&take(input, end + 1)?[..end]).into())
+    Ok(&take(input, end + 1)?[..end])
 }
 
 fn take<'a>(input: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], Malformed> {

@@ -1,7 +1,6 @@
-//! Reads the rows that tables already have, in the order of their keys.
+//! Reads the rows that tables already have, in the order of their keys, at a synchronization point.
 //!
-//! A temporary slot gives a snapshot together with its exact LSN. The changes before that LSN go to the stream first, and those after
-//! it last. A snapshot dies with its session, so the next attempt takes a new one, and continues after the stored key:
+//! A snapshot dies with its session, so the next attempt takes a new one, and continues after the stored key:
 //!
 //! ```text
 //! rows a..k as of LSN 100 │ crash │ all changes from 100 to 180 │ rows l..z as of 180 │ all changes from 180
@@ -13,17 +12,18 @@ use std::collections::HashSet;
 use braid_client::{ConsumerOptions, Position};
 use braid_env::time::{from_unix_ms, wall_ms};
 use braid_pipeline::{Counts, SourceProgress};
-use futures_util::FutureExt;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
 use super::capture::Capture;
 use super::catalog::Table;
-use super::changes;
 use super::connection::{Connection, Mode};
-use super::event::Event;
+use super::event::{Event, Relation};
 use super::output::CHUNK_RECORDS_MAX;
-use super::pgoutput::{self, Malformed};
-use super::slot::{Slot, lost, not_created, parse_lsn};
+use super::pgoutput::{self, Cell};
+use super::reading;
+use super::synchronization::Point;
+use super::tables::{UNBOUND, is_intact};
+use super::transcoder::Transcoder;
 use crate::change::Envelope;
 use crate::runner::election::Candidate;
 use crate::sinks::postgres::hash;
@@ -38,67 +38,38 @@ const OVERLAP_ROWS_MAX: usize = 8 * CHUNK_RECORDS_MAX;
 
 struct Snapshot<'a, 'c> {
     capture: &'a mut Capture<'c>,
-    session: Connection,
+    session: &'a mut Connection,
     /// What all its events share.
     event: Event<'static>,
     /// The partition keys of the rows after the stored key that the stream has already.
     sent: HashSet<String>,
 }
 
-pub async fn run(capture: &mut Capture<'_>, is_new_slot: bool) -> Result<(), Stall> {
-    let (runner, known) = (capture.runner, capture.output.front.tables.clone());
-    let sent = read_sent(runner.candidate, &capture.output.front).await?;
-    let mut session = runner.connect(Mode::Replication).await?;
-    Slot::verify(&mut session, &runner.slot, &mut capture.output.front).await?;
-    session.query("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ").await?;
-    let create = format!("CREATE_REPLICATION_SLOT {}_snapshot TEMPORARY LOGICAL pgoutput USE_SNAPSHOT", runner.slot);
-    let lsn = parse_lsn(session.query(&create).await.map_err(not_created)?.concat().get(1).ok_or(Malformed)?)?;
-    let event = Event { lsn, commit_ms: wall_ms(), read_ms: wall_ms(), ..Event::default() };
-
-    let oids = Vec::from_iter(known.iter().map(|table| table.oid));
-    let (tables, mut due) = (Table::read(&mut session, runner.publication(), &capture.names, &oids).await?, Vec::new());
-    for index in 0..known.len() {
-        if known[index].needs_snapshot {
-            let table = tables.iter().find(|table| table.oid == oids[index] && !table.key.is_empty());
-            due.push((index, table.ok_or_else(|| lost(format!("{} or its key was dropped", capture.names[index])))?));
+/// Returns why a table must wait for the next synchronization point, if one must.
+pub async fn read_all(
+    capture: &mut Capture<'_>,
+    Point { session, lsn, catalog }: &mut Point,
+    sent: HashSet<String>,
+) -> Result<Option<Stall>, Stall> {
+    if capture.output.front.snapshots_left() == 0 {
+        return Ok(None);
+    }
+    let (watcher, pid) = (capture.runner.connect(Mode::Sql).await?, reading::backend_pid(session).await?);
+    let mut snapshot = Snapshot { capture, session, event: Event::outside_of_wal(b'r', 0, *lsn), sent };
+    let mut skipped = None;
+    let read = async {
+        for index in 0..snapshot.capture.output.front.tables.len() {
+            skipped = snapshot.read_if_due(index, catalog).await?.err().or(skipped.take());
         }
-    }
-    for (_, table) in &due {
-        lock(&mut session, table).await?;
-    }
-    if is_new_slot && known.iter().all(|table| table.needs_snapshot && table.snapshot_key.is_empty()) && sent.is_empty()
-    {
-        capture.output.front.lsn = lsn;
-    } else {
-        changes::follow(capture, lsn).boxed().await?;
-    }
-    let mut snapshot = Snapshot { capture, session, event, sent };
-    for (index, table) in due {
-        snapshot.read(index, table).await?;
-    }
-    snapshot.capture.output.front.snapshot_ms = 0;
-    snapshot.capture.output.drain().await
-}
-
-/// To an older snapshot, a table that was rewritten looks empty.
-async fn lock(session: &mut Connection, table: &Table) -> Result<(), Stall> {
-    let (name, oid) = (&table.sql_name, table.oid);
-    let check = format!(
-        "LOCK TABLE {} IN ACCESS SHARE MODE;
-         SELECT 1 FROM pg_class WHERE oid = ANY ({oid}::oid || ARRAY(SELECT relid::oid FROM pg_partition_tree({oid}::oid)))
-            AND (relfilenode <> pg_relation_filenode(oid) OR {}::regclass::oid <> {oid})",
-        table.without_heirs(),
-        escape_literal(name)
-    );
-    if session.query(&check).await?.is_empty() {
         Ok(())
-    } else {
-        Err(Stall(format!("{name} was rewritten while the snapshot began")))
-    }
+    };
+    reading::giving_way(watcher, pid, read).await?;
+    snapshot.capture.output.front.snapshot_ms = 0;
+    Ok(skipped)
 }
 
 /// Reads back what an interrupted attempt has stored of its last chunk. If this misses a row, the stream has it twice, each time right.
-async fn read_sent(
+pub async fn read_sent(
     Candidate { client, resource, context, .. }: &Candidate,
     checkpoint: &SourceProgress,
 ) -> Result<HashSet<String>, Stall> {
@@ -122,16 +93,32 @@ async fn read_sent(
 }
 
 impl Snapshot<'_, '_> {
+    /// The inner error says why the table must wait.
+    async fn read_if_due(&mut self, index: usize, catalog: &[Table]) -> Result<Result<(), Stall>, Stall> {
+        let entry = &self.capture.output.front.tables[index];
+        let Some(name) = self.capture.name(entry).filter(|_| entry.needs_snapshot && entry.oid != UNBOUND) else {
+            return Ok(Ok(()));
+        };
+        let is_readable = |table: &&Table| table.is_named(&name) && is_intact(entry, table) && !table.key.is_empty();
+        let Some(table) = catalog.iter().find(is_readable) else {
+            return Ok(Err(Stall(format!("{name} or its key was dropped before it was read"))));
+        };
+        if let Err(stall) = reading::lock(self.session, &name).await? {
+            return Ok(Err(stall));
+        }
+        self.read(index, table).await?;
+        reading::unlock(self.session).await.map(Ok)
+    }
+
     async fn read(&mut self, index: usize, table: &Table) -> Result<(), Stall> {
-        let relation = self.capture.relation(index, table.columns());
+        self.capture.output.follow_clock().await?;
+        if self.capture.output.front.tables[index].needs_truncation {
+            self.truncate(index, table)?;
+        }
+        let relation = self.relation(index, table);
         let key = Vec::from_iter(
             table.key.iter().filter_map(|name| relation.columns.iter().position(|column| column.name == *name)),
         );
-        self.capture.output.drain().await?;
-        if std::mem::take(&mut self.capture.output.front.tables[index].needs_truncation) {
-            let event = self.next_event(b't');
-            self.capture.output.push(&relation, event)?;
-        }
         // With another key, the stored one says nothing about what was read.
         let definition = hash(
             &key.iter()
@@ -142,35 +129,79 @@ impl Snapshot<'_, '_> {
         if std::mem::replace(&mut progress.key_definition, definition) != definition {
             progress.snapshot_key.clear();
         }
-        self.session.start(&select(table, &progress.snapshot_key)).await?;
+        let select = select(table, &relation, &progress.snapshot_key);
+        let select = if self.capture.transcoder.is_some() { Transcoder::raw(&select) } else { select };
+        self.session.start(&select).await?;
         self.mark();
         self.capture.output.drain().await?;
+        self.push_rows(index, &relation, &key).await?;
+        self.sent.clear();
+        self.finish(index, table).await
+    }
 
+    /// Begins a generation. If the worker dies before that is stored, the next one begins another, with a higher number.
+    fn truncate(&mut self, index: usize, table: &Table) -> Result<(), Stall> {
+        let event = self.next_event(b't');
+        let (spec, entry) = (&self.capture.runner.spec, &mut self.capture.output.front.tables[index]);
+        entry.needs_truncation = false;
+        if let Some(tracked) = &mut entry.tracked {
+            tracked.generation = event.number;
+            tracked.is_truncated = false;
+            tracked.reload_version = spec.reload_version(&tracked.name);
+        }
+        self.sent.clear();
+        self.capture.output.push(&self.relation(index, table), event)
+    }
+
+    /// `key` has the positions of the key's columns.
+    async fn push_rows(&mut self, index: usize, relation: &Relation, key: &[usize]) -> Result<(), Stall> {
         let mut rows = 0;
         while let Some(row) = self.session.next_row().await? {
-            let after = &pgoutput::data_row(&row)?;
+            let converted;
+            let mut after = pgoutput::data_row(&row)?;
+            if let Some(transcoder) = &mut self.capture.transcoder {
+                converted = transcoder.row(&mut self.capture.sql, &after).await?;
+                after = converted.cells();
+            }
             rows += 1;
-            if !self.sent.is_empty() && self.sent.remove(&relation.partition_key(after)) {
+            if !self.sent.is_empty() && self.sent.remove(&relation.partition_key(&after)) {
                 self.capture.output.count(Counts { delivered: 1, ..Counts::default() });
                 continue;
             }
-            let event = Event { after, ..self.next_event(b'r') };
-            self.capture.output.push(&relation, event)?;
+            let event = Event { after: &after, ..self.next_event(b'r') };
+            self.capture.output.push(relation, event)?;
             if self.capture.output.is_full() {
                 self.sent.retain(|_| rows < OVERLAP_ROWS_MAX);
                 let last = Vec::from_iter(key.iter().map(|nth| after[*nth].text()));
-                if last.concat().len() <= KEY_BYTES_MAX {
+                if last.concat().len() <= KEY_BYTES_MAX && !after.contains(&Cell::Undecodable) {
                     self.capture.output.front.tables[index].snapshot_key = last;
                     self.mark();
                 }
                 self.capture.flush().await?;
+                self.capture.output.follow_clock().await?;
                 self.event.read_ms = wall_ms();
             }
         }
+        Ok(())
+    }
+
+    /// The announcement of a snapshot's end comes in a chunk after its rows, so the stream has those first.
+    async fn finish(&mut self, index: usize, table: &Table) -> Result<(), Stall> {
+        let is_tracked = self.capture.output.front.tables[index].tracked.is_some();
+        if is_tracked {
+            self.capture.flush().await?;
+        }
         let progress = &mut self.capture.output.front.tables[index];
         (progress.needs_snapshot, progress.snapshot_key, progress.key_definition) = (false, Vec::new(), 0);
-        self.sent.clear();
+        if is_tracked {
+            let event = Event { ends_snapshot: true, ..self.next_event(b'm') };
+            self.capture.output.push(&self.relation(index, table), event)?;
+        }
         Ok(())
+    }
+
+    fn relation(&self, index: usize, table: &Table) -> Relation {
+        Relation::of_table(self.capture.runner, &self.capture.output.front.tables[index], table)
     }
 
     /// Notes that only records from now on can have rows after the stored key.
@@ -182,14 +213,13 @@ impl Snapshot<'_, '_> {
     }
 
     fn next_event(&mut self, op: u8) -> Event<'static> {
-        self.capture.output.front.number += 1;
-        Event { op, number: self.capture.output.front.number, ..self.event }
+        Event { op, number: self.capture.output.next_number(), ..self.event }
     }
 }
 
 /// The index gives the order. A sort would need disk space, and send nothing for a long time.
-fn select(table: &Table, after: &[String]) -> String {
-    let names = Vec::from_iter(table.columns().iter().map(|column| escape_identifier(&column.name))).join(", ");
+fn select(table: &Table, relation: &Relation, after: &[String]) -> String {
+    let names = Vec::from_iter(relation.columns.iter().map(|column| escape_identifier(&column.name))).join(", ");
     let key = Vec::from_iter(table.key.iter().map(|name| escape_identifier(name))).join(", ");
     let values = Vec::from_iter(after.iter().map(|value| escape_literal(value))).join(", ");
     let filter = if after.is_empty() { String::new() } else { format!("WHERE ({key}) > ({values})") };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_pipeline::secret;
+use braid_runner::context::Secrets;
 use percent_encoding::percent_decode_str;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -12,7 +13,7 @@ use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signa
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::context::Context;
+use crate::context::Worker;
 use crate::egress::CONNECT_TIMEOUT;
 use crate::stall::Stall;
 
@@ -28,8 +29,8 @@ pub struct Config {
 
 impl Config {
     /// The driver gets the URL's parts, never the URL: its parser could find other hosts than the allowed one.
-    pub fn new(context: &Context, url: &str) -> Result<Config, Stall> {
-        let url = context.worker.egress.allow(url)?;
+    pub fn new(worker: &Worker, url: &str, secrets: &Secrets) -> Result<Config, Stall> {
+        let url = worker.egress.allow(url)?;
         let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(5432));
         let mode = url.query_pairs().filter(|(key, _)| key == "sslmode").last().map(|(_, mode)| mode);
         let (mode, verify) = match mode.as_deref() {
@@ -49,10 +50,10 @@ impl Config {
             .application_name("braid")
             .connect_timeout(CONNECT_TIMEOUT)
             .keepalives_idle(KEEPALIVE);
-        if let Some(password) = context.secrets.get(secret::PASSWORD) {
+        if let Some(password) = secrets.get(secret::PASSWORD) {
             client.password(password);
         }
-        let mut tls = context.worker.egress.tls.clone();
+        let mut tls = worker.egress.tls.clone();
         if !verify {
             let algorithms = tls.crypto_provider().signature_verification_algorithms;
             tls.dangerous().set_certificate_verifier(Arc::new(AnyCertificate(algorithms)));

@@ -5,12 +5,12 @@
 //! after an older worker has written later batches. All these transactions hold one lock, and need no shard's lease.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use super::database;
 use super::locks::{hash, try_lock_gaps};
 use super::pool::Session;
 use super::positions::{Gap, Positions, Stored};
-use super::sink::PostgresSink;
+use super::sink::{PostgresSink, Target};
 use super::table::Table;
 use crate::batch::{Rejection, Row};
 use crate::sinks::Claim;
@@ -29,7 +29,7 @@ pub struct Survey {
 pub struct GapTransaction<'a> {
     sink: &'a PostgresSink,
     session: Session,
-    table: Arc<Table>,
+    target: Target<'a>,
     gap: &'a Gap,
 }
 
@@ -37,7 +37,8 @@ impl PostgresSink {
     /// Changes no position. Get the claims first: a batch is committed before it is claimed.
     pub async fn survey(&self, claims: &Claims) -> Result<Survey, Stall> {
         let session = self.session().await?;
-        let schema = Table::schema(&session, &self.spec).await?;
+        let schema =
+            if self.copy.is_some() { database::SCHEMA.into() } else { Table::schema(&session, &self.spec).await? };
         let stored = self.stored(&session, &schema, None).await?;
         session.end("ROLLBACK").await?;
         Ok(Survey { has_unrecorded: !self.missing(claims, &stored).is_empty(), gaps: stored.gaps })
@@ -46,14 +47,18 @@ impl PostgresSink {
     /// Returns the new gaps: none if another worker is recording them. A standby that is only behind refuses to write.
     pub async fn record_gaps(&self, claims: &Claims) -> Result<Vec<Gap>, Stall> {
         loop {
-            let Some((session, table)) = self.lock_gaps().await? else { return Ok(Vec::new()) };
-            let positions = Positions::new(&table.schema, &self.context.uid);
+            let Some((session, target)) = self.lock_gaps().await? else { return Ok(Vec::new()) };
+            let positions = Positions::new(target.schema(), &self.context.uid);
             if !positions.exists(&session).await? {
                 positions.create(session, "COMMIT").await?;
                 continue;
             }
-            let stored = self.stored(&session, &table.schema, None).await?;
-            let unsure = stored.positions.is_empty() && table.may_have_rows(&session).await?;
+            let stored = self.stored(&session, target.schema(), None).await?;
+            // A copy's changes can be applied again.
+            let unsure = match &target {
+                Target::Table(table) => stored.positions.is_empty() && table.may_have_rows(&session).await?,
+                Target::Database(_) => false,
+            };
             let mut gaps = self.missing(claims, &stored);
             for gap in &mut gaps {
                 gap.unsure = unsure;
@@ -67,23 +72,23 @@ impl PostgresSink {
 
     /// `None` if another worker has the lock, or has changed the gap.
     pub async fn begin_gap<'a>(&'a self, gap: &'a Gap) -> Result<Option<GapTransaction<'a>>, Stall> {
-        let Some((session, table)) = self.lock_gaps().await? else { return Ok(None) };
-        if !self.stored(&session, &table.schema, Some(&gap.shard)).await?.gaps.contains(gap) {
+        let Some((session, target)) = self.lock_gaps().await? else { return Ok(None) };
+        if !self.stored(&session, target.schema(), Some(&gap.shard)).await?.gaps.contains(gap) {
             return session.end("ROLLBACK").await.map(|()| None);
         }
-        Ok(Some(GapTransaction { sink: self, session, table: Arc::new(table), gap }))
+        Ok(Some(GapTransaction { sink: self, session, target, gap }))
     }
 
-    async fn lock_gaps(&self) -> Result<Option<(Session, Table)>, Stall> {
+    async fn lock_gaps(&self) -> Result<Option<(Session, Target<'_>)>, Stall> {
         let session = self.session().await?;
         if !try_lock_gaps(&session, &self.context.uid).await? {
             return session.end("ROLLBACK").await.map(|()| None);
         }
-        let table = Table::lock(&session, &self.spec).await?;
-        Ok(Some((session, table)))
+        let target = self.lock_target(&session).await?;
+        Ok(Some((session, target)))
     }
 
-    fn missing(&self, claims: &Claims, stored: &Stored) -> Vec<Gap> {
+    pub(super) fn missing(&self, claims: &Claims, stored: &Stored) -> Vec<Gap> {
         let gap = |(shard, claim): (&String, &Claim)| {
             let (first, last) = claim.missing(&stored.identity, stored.position(shard))?.into_inner();
             Some(Gap { shard: shard.clone(), first, last, version: self.context.version, unsure: false })
@@ -95,7 +100,7 @@ impl PostgresSink {
 impl GapTransaction<'_> {
     /// Loads rows, and takes the offsets up to `last` out of the gap. A success proves that the lock is still held.
     pub async fn load(&self, rows: &[Row], last: u64) -> Result<Vec<Rejection>, Stall> {
-        let rejected = self.sink.copy(&self.session, &self.table, rows).await?;
+        let rejected = self.sink.write(&self.session, &self.target, rows).await?.rejected;
         self.store(&Gap { first: last + 1, ..self.gap.clone() }).await?;
         Ok(rejected)
     }
@@ -111,7 +116,7 @@ impl GapTransaction<'_> {
     }
 
     async fn store(&self, gap: &Gap) -> Result<(), Stall> {
-        let positions = Positions::new(&self.table.schema, &self.sink.context.uid);
+        let positions = Positions::new(self.target.schema(), &self.sink.context.uid);
         positions.store_gap(&self.session, hash(&self.sink.spec.table), gap).await
     }
 }

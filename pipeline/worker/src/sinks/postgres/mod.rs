@@ -10,6 +10,7 @@
 
 mod config;
 mod copy;
+pub mod database;
 mod encode;
 mod gaps;
 mod locks;
@@ -26,8 +27,9 @@ mod value;
 pub use config::Config;
 pub use gaps::GapTransaction;
 pub use locks::hash;
+pub use pool::Pools;
 pub use positions::Gap;
-pub use sink::{PostgresSink, open};
+pub use sink::{PostgresSink, open, open_copy};
 
 /// The error output type of rejected rows.
 const STEP: &str = "postgres-failed";

@@ -1,12 +1,14 @@
-//! A few connections, each lent for one transaction.
+//! A few connections, each lent for one transaction. The deliveries of a worker share those with the same URL and password.
 //!
 //! A connection returns only after its transaction has ended cleanly. Otherwise it is closed, which rolls back.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use braid_pipeline::secret;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -14,11 +16,16 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, Row};
 
 use super::config::Config;
+use crate::context::Context;
 use crate::sinks::requests::excerpt;
 use crate::stall::Stall;
 
-/// For each delivery on each worker. A server allows 100 by default.
+/// For all deliveries of a worker to one database. A server allows 100 by default.
+const SHARED_CONNECTIONS_MAX: usize = 8;
+/// For one of them, so that its table's locks don't hold up all others.
 pub const CONNECTIONS_MAX: usize = 4;
+/// The same for a delivery that writes in one transaction at a time. It prepares the next one meanwhile.
+pub const SERIAL_CONNECTIONS_MAX: usize = 2;
 /// Longer than the `statement_timeout` below, whose error says more.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(130);
 const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -46,9 +53,22 @@ const WAITING_BACKENDS: &str = "
     WHERE wait_event = 'SyncRep' AND query_start < now() - interval '60 seconds'
         AND starts_with(application_name, 'braid') AND datname = current_database() AND usename = session_user";
 
-pub struct Pool {
+/// A worker's connections.
+#[derive(Default)]
+pub struct Pools(Mutex<BTreeMap<Login, Weak<Shared>>>);
+
+/// A URL and a password.
+type Login = (String, Option<String>);
+
+struct Shared {
     config: Config,
     idle: Mutex<Vec<Connection>>,
+    permits: Arc<Semaphore>,
+}
+
+/// One delivery's use of the connections.
+pub struct Pool {
+    shared: Arc<Shared>,
     permits: Arc<Semaphore>,
 }
 
@@ -56,7 +76,7 @@ pub struct Pool {
 pub struct Session {
     connection: Connection,
     pool: Arc<Pool>,
-    _permit: OwnedSemaphorePermit,
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
 struct Connection {
@@ -66,13 +86,26 @@ struct Connection {
 }
 
 impl Pool {
-    pub fn new(config: Config) -> Arc<Pool> {
-        Arc::new(Pool { config, idle: Mutex::default(), permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) })
+    /// Does no network I/O.
+    pub fn open(context: &Context, url: &str, connections_max: usize) -> Result<Arc<Pool>, Stall> {
+        let config = Config::new(&context.worker, url, &context.secrets)?;
+        let mut pools = context.worker.pools.0.lock().expect("no holder panics");
+        pools.retain(|_, shared| shared.strong_count() > 0);
+        let entry = pools.entry((url.to_owned(), context.secrets.get(secret::PASSWORD).cloned())).or_default();
+        let permits = Arc::new(Semaphore::new(SHARED_CONNECTIONS_MAX));
+        let shared = entry.upgrade().unwrap_or_else(|| Arc::new(Shared { config, idle: Mutex::default(), permits }));
+        *entry = Arc::downgrade(&shared);
+        Ok(Arc::new(Pool { shared, permits: Arc::new(Semaphore::new(connections_max)) }))
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.shared.config
     }
 
     pub async fn begin(self: &Arc<Pool>) -> Result<Session, Stall> {
-        let permit = self.permits.clone().acquire_owned().await.expect("never closed");
-        let idle = self.idle.lock().expect("no holder panics").pop();
+        let own = self.permits.clone().acquire_owned().await.expect("never closed");
+        let shared = self.shared.permits.clone().acquire_owned().await.expect("never closed");
+        let idle = self.shared.idle.lock().expect("no holder panics").pop();
         let begin = async {
             // The server may have closed an idle connection. That is no reason to wait.
             if let Some(connection) = idle
@@ -85,11 +118,11 @@ impl Pool {
             connection.client.batch_execute(BEGIN).await.map(|()| waiting.is_empty().then_some(connection))
         };
         let connection = self.call(BEGIN_TIMEOUT, begin).await?.ok_or_else(|| self.stall(STANDBY_WAIT))?;
-        Ok(Session { connection, pool: self.clone(), _permit: permit })
+        Ok(Session { connection, pool: self.clone(), _permits: [own, shared] })
     }
 
     async fn connect(&self) -> Result<Connection, Error> {
-        let (client, mut driver) = self.config.client.connect(self.config.tls.clone()).await?;
+        let (client, mut driver) = self.config().client.connect(self.config().tls.clone()).await?;
         let standby_wait_cancelled = Arc::<AtomicBool>::default();
         let cancelled = standby_wait_cancelled.clone();
         // The driver returns a notice before it passes on the rest of the response.
@@ -105,11 +138,11 @@ impl Pool {
     }
 
     fn stall(&self, reason: &str) -> Stall {
-        Stall(format!("PostgreSQL at {}: {reason}", self.config.address))
+        Stall(format!("PostgreSQL at {}: {reason}", self.config().address))
     }
 
     async fn call<T>(&self, limit: Duration, call: impl Future<Output = Result<T, Error>>) -> Result<T, Stall> {
-        let server = || format!("PostgreSQL at {}", self.config.address);
+        let server = || format!("PostgreSQL at {}", self.config().address);
         let result = timeout(limit, call).await;
         let result = result.map_err(|_| Stall(format!("{} did not respond within {limit:?}", server())))?;
         result.map_err(|error| match error.as_db_error() {
@@ -133,8 +166,13 @@ impl Session {
 
     /// Like `execute`, for a statement whose time grows with the table.
     pub async fn execute_long(&self, statement: &str) -> Result<(), Stall> {
+        self.call_long(self.client().batch_execute(statement)).await
+    }
+
+    /// Like `call`, for statements whose time grows with the table.
+    pub async fn call_long<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Stall> {
         self.execute(&format!("SET LOCAL statement_timeout = {}", LONG_TIMEOUT.as_millis())).await?;
-        self.pool.call(LONG_TIMEOUT, self.client().batch_execute(statement)).await
+        self.pool.call(LONG_TIMEOUT, call).await
     }
 
     /// Names the server.
@@ -158,7 +196,7 @@ impl Session {
         if self.connection.standby_wait_cancelled.load(Ordering::SeqCst) {
             return Err(self.stall("a commit's wait for a synchronous standby was cancelled"));
         }
-        self.pool.idle.lock().expect("no holder panics").push(self.connection);
+        self.pool.shared.idle.lock().expect("no holder panics").push(self.connection);
         Ok(())
     }
 }

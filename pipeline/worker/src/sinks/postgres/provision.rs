@@ -1,7 +1,8 @@
-//! Creates the delivery's table, and the table of its keys' versions.
+//! Creates the delivery's table, and the table of its keys' versions. Or the tables that a database copy keeps for itself.
 
 use braid_pipeline::Column;
 
+use super::database::DatabaseCopy;
 use super::locks::{hash, lock_key};
 use super::pool::Session;
 use super::positions::Positions;
@@ -23,6 +24,12 @@ impl PostgresSink {
         let (creates, upserts) = (!self.spec.create_table.is_empty(), !self.key.is_empty());
         loop {
             let session = self.pool.begin().await?;
+            if self.copy.is_some() {
+                match DatabaseCopy::provision(session).await? {
+                    Some(session) => return Ok(session),
+                    None => continue,
+                }
+            }
             if !creates && !upserts {
                 return Ok(session);
             }

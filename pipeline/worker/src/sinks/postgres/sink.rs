@@ -6,15 +6,15 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use braid_pipeline::{Loaded, Postgres};
 
-use super::config::Config;
 use super::copy;
+use super::database::{self, DatabaseCopy, TableState};
 use super::encode::encode;
 use super::locks::{hash, lock_shard};
-use super::pool::{Pool, Session};
+use super::pool::{CONNECTIONS_MAX, Pool, SERIAL_CONNECTIONS_MAX, Session};
 use super::positions::{Positions, Stored};
 use super::table::Table;
 use super::upsert::Upserter;
-use crate::batch::{Attempt, Batch, BatchId, Rejection, Row};
+use crate::batch::{Attempt, Batch, BatchId, Row};
 use crate::context::Context;
 use crate::sinks::claim::{Claim, Identity};
 use crate::sinks::requests::chunks;
@@ -29,21 +29,30 @@ const RECEIPT_VERSION: u8 = 1;
 
 /// With a `key`, rows are upserted.
 pub fn open(context: &Context, spec: &Postgres, key: &[String]) -> Result<Arc<PostgresSink>, Stall> {
-    let config = Config::new(context, &spec.url)?;
-    let database = format!("{}/{}", config.address, config.client.get_dbname().unwrap_or_default());
-    Ok(Arc::new(PostgresSink {
-        context: context.clone(),
-        spec: spec.clone(),
-        key: key.to_vec(),
-        database,
-        pool: Pool::new(config),
-    }))
+    PostgresSink::new(context, spec, key, None)
+}
+
+/// For all tables of a source.
+pub fn open_copy(
+    context: &Context,
+    spec: &Postgres,
+    copy: &braid_pipeline::DatabaseCopy,
+) -> Result<Arc<PostgresSink>, Stall> {
+    PostgresSink::new(context, spec, &[], Some(DatabaseCopy::new(context, copy)))
+}
+
+/// What a transaction writes to.
+pub(super) enum Target<'a> {
+    /// It is locked.
+    Table(Arc<Table>),
+    Database(&'a DatabaseCopy),
 }
 
 pub struct PostgresSink {
     pub(super) context: Context,
     pub(super) spec: Postgres,
     pub(super) key: Vec<String>,
+    pub(super) copy: Option<DatabaseCopy>,
     /// `HOST:PORT/NAME`. Its hash is stored, so another user or `sslmode` names the same database.
     database: String,
     pub(super) pool: Arc<Pool>,
@@ -53,13 +62,13 @@ pub struct PostgresSink {
 impl Sink for PostgresSink {
     async fn check(&self) -> Result<(), Stall> {
         let session = self.session().await?;
-        let table = Arc::new(Table::lock(&session, &self.spec).await?);
-        if self.key.is_empty() {
-            copy::check(&session, &table).await?;
-        } else {
-            Upserter::new(self, &session, &table)?.check().await?;
+        let target = self.lock_target(&session).await?;
+        match &target {
+            Target::Table(table) if self.key.is_empty() => copy::check(&session, table).await?,
+            Target::Table(table) => Upserter::new(self, &session, table)?.check().await?,
+            Target::Database(copy) => _ = copy.states(&session).await?,
         }
-        let positions = Positions::new(&table.schema, &self.context.uid);
+        let positions = Positions::new(target.schema(), &self.context.uid);
         if !positions.exists(&session).await? {
             return positions.create(session, "ROLLBACK").await;
         }
@@ -75,7 +84,7 @@ impl Sink for PostgresSink {
     }
 
     async fn prepare_after(&self, batch: &Batch, claim: Option<Claim>) -> Result<Continuation, Stall> {
-        let (session, table, stored) = self.begin(batch).await?;
+        let (session, target, stored) = self.begin(batch).await?;
         let (shard, here) = (batch.id.shard(), &stored.identity);
         let position = stored.position(&shard);
         if !stored.gaps.is_empty() || claim.is_some_and(|claim| claim.missing(here, position).is_some()) {
@@ -88,12 +97,18 @@ impl Sink for PostgresSink {
 
         // A cluster that was restored from a backup sends rows again, in batches with other bounds.
         let rows = &batch.rows[batch.rows.partition_point(|row| Some(row.offset) <= position)..];
-        let rejected = self.copy(&session, &table, rows).await?;
+        if let (Target::Database(copy), Some(first), Some(last_written)) = (&target, rows.first(), position)
+            && first.offset > last_written + 1
+            && !batch.id.replay
+        {
+            copy.stop_before(&session, first.arrival_ms).await?;
+        }
+        let prepared = self.write(&session, &target, rows).await?;
         // Last, because it fails in an aborted transaction, where COMMIT would roll back without an error.
-        Positions::new(&table.schema, &self.context.uid).advance(&session, &shard, last_offset).await?;
-        let receipt = [&[RECEIPT_VERSION], table.schema.as_bytes()].concat();
+        Positions::new(target.schema(), &self.context.uid).advance(&session, &shard, last_offset).await?;
+        let receipt = [&[RECEIPT_VERSION], target.schema().as_bytes()].concat();
         let transaction = Transaction { receipt, publish: Box::pin(session.end("COMMIT")) };
-        Ok(Continuation::Prepared(Prepared { rejected, filtered: 0, transaction: Some(transaction) }, Some(loaded)))
+        Ok(Continuation::Prepared(Prepared { transaction: Some(transaction), ..prepared }, Some(loaded)))
     }
 
     async fn recover(&self, batch: BatchId, attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
@@ -115,19 +130,80 @@ impl Sink for PostgresSink {
     }
 }
 
+impl Target<'_> {
+    /// Where the positions are.
+    pub fn schema(&self) -> &str {
+        match self {
+            Target::Table(table) => &table.schema,
+            Target::Database(_) => database::SCHEMA,
+        }
+    }
+}
+
 impl PostgresSink {
+    fn new(
+        context: &Context,
+        spec: &Postgres,
+        key: &[String],
+        copy: Option<DatabaseCopy>,
+    ) -> Result<Arc<PostgresSink>, Stall> {
+        let is_serial = copy.is_some() || !key.is_empty();
+        let pool = Pool::open(context, &spec.url, if is_serial { SERIAL_CONNECTIONS_MAX } else { CONNECTIONS_MAX })?;
+        let database = format!("{}/{}", pool.config().address, pool.config().client.get_dbname().unwrap_or_default());
+        Ok(Arc::new(PostgresSink {
+            context: context.clone(),
+            spec: spec.clone(),
+            key: key.to_vec(),
+            copy,
+            database,
+            pool,
+        }))
+    }
+
+    /// Those of a database copy, by the tables' names.
+    pub async fn table_states(&self) -> Result<BTreeMap<String, TableState>, Stall> {
+        let Some(copy) = &self.copy else { return Ok(BTreeMap::new()) };
+        let session = self.session().await?;
+        let states = copy.states(&session).await?;
+        session.end("ROLLBACK").await.map(|()| states)
+    }
+
+    /// See [`DatabaseCopy::conclude`]. `claims` are from after the barrier. A database that has lost rows since must get them first.
+    pub async fn conclude_table(
+        &self,
+        name: &str,
+        awaited: &TableState,
+        claims: &BTreeMap<String, Claim>,
+    ) -> Result<bool, Stall> {
+        let Some(copy) = &self.copy else { return Ok(true) };
+        let session = self.session().await?;
+        let stored = self.stored(&session, database::SCHEMA, None).await?;
+        if !stored.gaps.is_empty() || !self.missing(claims, &stored).is_empty() {
+            return session.end("ROLLBACK").await.map(|()| true);
+        }
+        let is_done = copy.conclude(&session, name, awaited).await?;
+        session.end("COMMIT").await.map(|()| is_done)
+    }
+
+    pub(super) async fn lock_target(&self, session: &Session) -> Result<Target<'_>, Stall> {
+        match &self.copy {
+            Some(copy) => Ok(Target::Database(copy)),
+            None => Ok(Target::Table(Arc::new(Table::lock(session, &self.spec).await?))),
+        }
+    }
+
     /// Locks the shard before the table. Otherwise we could wait behind an `ALTER TABLE` that waits for a frozen worker.
-    async fn begin(&self, batch: &Batch) -> Result<(Session, Arc<Table>, Stored), Stall> {
+    async fn begin(&self, batch: &Batch) -> Result<(Session, Target<'_>, Stored), Stall> {
         let mut has_registered = false;
         loop {
             let session = self.session().await?;
             lock_shard(&session, &self.context.uid, batch.id, batch.attempt).await?;
-            let table = Table::lock(&session, &self.spec).await?;
-            let stored = self.stored(&session, &table.schema, Some(&batch.id.shard())).await?;
+            let target = self.lock_target(&session).await?;
+            let stored = self.stored(&session, target.schema(), Some(&batch.id.shard())).await?;
             if has_registered || stored.identity.known_as.contains(&stored.identity.database) {
-                return Ok((session, Arc::new(table), stored));
+                return Ok((session, target, stored));
             }
-            let positions = Positions::new(&table.schema, &self.context.uid);
+            let positions = Positions::new(target.schema(), &self.context.uid);
             has_registered = positions.exists(&session).await?;
             if has_registered {
                 positions.register(session, stored.identity.database).await?;
@@ -151,12 +227,12 @@ impl PostgresSink {
         Ok(stored)
     }
 
-    pub(super) async fn copy(
-        &self,
-        session: &Session,
-        table: &Arc<Table>,
-        rows: &[Row],
-    ) -> Result<Vec<Rejection>, Stall> {
+    /// The result has no transaction.
+    pub(super) async fn write(&self, session: &Session, target: &Target<'_>, rows: &[Row]) -> Result<Prepared, Stall> {
+        let table = match target {
+            Target::Table(table) => table,
+            Target::Database(copy) => return copy.write(session, rows).await,
+        };
         let mut rejected = Vec::new();
         for rows in chunks(rows, CHUNK_ROWS_MAX, CHUNK_BYTES_MAX) {
             if !self.key.is_empty() {
@@ -169,6 +245,6 @@ impl PostgresSink {
             rejected.extend(copy::write(session, table, &lines).await?);
         }
         rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
-        Ok(rejected)
+        Ok(Prepared { rejected, ..Prepared::default() })
     }
 }

@@ -78,6 +78,17 @@ fn cells(table: &Table, key: &[usize], change: &Change) -> Result<Vec<Cell>, Enc
     }
 }
 
+/// The server would take such a value for another one, without an error.
+fn is_encoded(column: &Column, json: &str) -> bool {
+    let element = json.trim_start_matches('[');
+    match column.base_type_name.as_str() {
+        // Hex digits begin with a backslash, and an array's text with a brace or a bracket.
+        "bytea" => element.strip_prefix('"').is_some_and(|text| !text.starts_with(['\\', '{', '[', '"'])),
+        "interval" => element.starts_with(|first: char| first == '-' || first.is_ascii_digit()),
+        _ => false,
+    }
+}
+
 fn text(column: &Column, json: &str, is_captured: bool) -> Result<Option<String>, Mismatch> {
     // ISO 8601 has no form for years before 1 and after 9999.
     let is_far = |text: &str| text.ends_with(" BC") || text.find('-') > Some(4);
@@ -89,6 +100,9 @@ fn text(column: &Column, json: &str, is_captured: bool) -> Result<Option<String>
     Ok(Some(match json.starts_with('"').then(|| json::string(json)).flatten() {
         _ if column.is_computed => return Err("is generated, and takes no value"),
         _ if json == "null" => return Ok(None),
+        _ if is_captured && is_encoded(column, json) => {
+            return Err("takes PostgreSQL's text for its type, not Debezium's Base64 or number of microseconds");
+        }
         Some(text) if is_captured && is_literal(&text) => text.into(),
         _ if column.is_array => column.kind.convert_array(json)?,
         _ => column.kind.convert_json(json)?.into(),
