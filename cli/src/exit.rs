@@ -82,6 +82,10 @@ impl Failure {
         Failure { message: format!("{}\n{}", self.message, other.message), ..self }
     }
 
+    pub fn prefixed(self, prefix: &str) -> Failure {
+        Failure { message: format!("{prefix}{}", self.message), ..self }
+    }
+
     pub fn hint(self, hint: impl Into<String>) -> Failure {
         Failure { hint: Some(hint.into()), ..self }
     }

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use braid_admin::options::{Reset, clear, set};
 use braid_client::{Client, LimitSettings, Reason, StreamMode, StreamSettings};
-use braid_pipeline::{Source, Spec, TableName};
+use braid_pipeline::{ColumnName, Source, Spec, TablePattern};
 use braid_stream::limits::{RECORD_BYTES_CEILING, SHARDS_ON_DEMAND};
 
+use super::resource::copy::{self, CopyFlags};
 use super::resource::edit::{self, Creation, Settings, with_default_user};
-use super::resource::{self, Verb, resolve, secrets};
+use super::resource::{self, Verb, resolve, secrets, verify};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::{Format, note};
@@ -22,9 +23,11 @@ pub enum Command {
     /// The worker checks the server's settings, the user's rights and the tables, and says what to fix. The stream gets
     /// each row, and then each change once, in Debezium's envelope. A missing stream is created.
     ///
-    /// Example:
+    /// Examples:
     ///   braid source create shop --from postgres://braid@db.example/shop \
     ///     --table public.orders --stream orders --password-env PGPASSWORD
+    ///   braid source create shop --from postgres://braid@db.example/shop \
+    ///     --table 'public.*' --stream shop --copy-to postgres://braid@copy.example/shop
     #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
     #[command(mut_arg("from", |from| from.required(true)), mut_arg("table", |table| table.required(true)))]
     #[command(mut_arg("remove_table", |flag| flag.hide(true)))]
@@ -45,8 +48,12 @@ pub enum Command {
     #[command(verbatim_doc_comment)]
     Update(edit::Update<Flags>),
     /// Take a new snapshot, or go on after changes were lost
-    #[command(override_usage = "braid source resolve <--reload|--accept-loss> <NAME>")]
+    #[command(override_usage = "braid source resolve <--reload [--table <T>]|--accept-loss> <NAME>")]
     Resolve(resolve::SourceArgs),
+    /// Compare the database with its copy in PostgreSQL, and name the keys that differ
+    ///
+    /// Both are read as of one position in the WAL, while writes go on. Exit code 1 if they differ.
+    Verify(verify::Args),
     #[command(flatten)]
     Shared(Verb),
 }
@@ -56,12 +63,24 @@ pub struct Flags {
     /// The database: postgres://USER@HOST/DATABASE
     #[arg(long, value_name = "URL")]
     from: Option<String>,
-    /// Add a table, as SQL spells it; repeat it for several
+    /// Add a table, as SQL spells it, or all that match a pattern such as 'public.*'; repeat it for several
     #[arg(long, value_name = "SCHEMA.TABLE", value_parser = parse_table)]
     table: Vec<String>,
     /// Stop reading a table
     #[arg(long, value_name = "SCHEMA.TABLE", value_parser = parse_table)]
     remove_table: Vec<String>,
+    /// Leave out a table, or all that match a pattern; repeat it for several
+    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = parse_table)]
+    exclude_table: Vec<String>,
+    /// Keep a column out of the stream, also after it is renamed; repeat it for several
+    #[arg(long, value_name = "SCHEMA.TABLE.COLUMN", value_parser = parse_column)]
+    exclude_column: Vec<String>,
+    /// Follow the tables through migrations, as a database copy needs; patterns, exclusions and --copy-to turn this on
+    #[arg(long)]
+    track: bool,
+    /// Like --track, and also send the large values that an update has left unchanged, as a copy in Iceberg needs
+    #[arg(long)]
+    whole_rows: bool,
     /// Read only changes, not the rows that a table has when it is added
     #[arg(long)]
     no_snapshot: bool,
@@ -74,6 +93,8 @@ pub struct Flags {
     /// The environment variable with that password
     #[arg(long, value_name = "VARIABLE")]
     password_env: Option<String>,
+    #[command(flatten)]
+    pub copy: CopyFlags,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -84,10 +105,17 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 publication: publication.unwrap_or_default(),
                 ..Source::default()
             };
+            if flags.copy.copy_to.is_some() {
+                return copy::create(creation, spec, &flags, endpoints, format).await;
+            }
             edit::create(creation, spec, &*flags, endpoints, format).await
+        }
+        Command::Update(update) if update.settings.copy.copy_to.is_some() => {
+            copy::update(update, endpoints, format).await
         }
         Command::Update(update) => edit::update(update, endpoints, format).await,
         Command::Resolve(args) => resolve::run_for_source(args, endpoints, format).await,
+        Command::Verify(args) => verify::run(args, endpoints, format).await,
         Command::Shared(verb) => resource::run(Source::KIND, verb, endpoints, format).await,
     }
 }
@@ -99,8 +127,15 @@ impl Settings for Flags {
         ("no-snapshot", |spec| clear(&mut spec.no_snapshot)),
         ("warn-wal", |spec| clear(&mut spec.warn_wal_bytes)),
         ("password", |_| true),
+        ("exclude-table", |spec| clear(&mut spec.excluded_tables)),
+        ("exclude-column", |spec| clear(&mut spec.excluded_columns)),
     ];
-    const FLAGS: &'static [(&'static str, &'static str)] = &[("url", "from"), ("tables", "table")];
+    const FLAGS: &'static [(&'static str, &'static str)] = &[
+        ("url", "from"),
+        ("tables", "table"),
+        ("excluded_tables", "exclude-table"),
+        ("excluded_columns", "exclude-column"),
+    ];
 
     fn apply(&self, spec: &mut Source) -> Result<(), Failure> {
         set(&mut spec.url, &self.from.as_deref().map(with_default_user));
@@ -108,12 +143,19 @@ impl Settings for Flags {
         spec.no_snapshot |= self.no_snapshot;
         for table in &self.remove_table {
             let index = spec.tables.iter().position(|known| known == table);
-            spec.tables.remove(
-                index.ok_or_else(|| Failure::usage(format!("--remove-table: the source does not read {table}")))?,
-            );
+            let unknown = || {
+                Failure::usage(format!("--remove-table: the source does not read {table} by that name"))
+                    .hint("For a table that a pattern matches, use --exclude-table.")
+            };
+            spec.tables.remove(index.ok_or_else(unknown)?);
         }
-        for table in &self.table {
-            spec.tables.extend((!spec.tables.contains(table)).then(|| table.clone()));
+        // Naming a table takes its exclusion back.
+        spec.excluded_tables.retain(|excluded| !self.table.contains(excluded));
+        add(&mut spec.tables, &self.table);
+        add(&mut spec.excluded_tables, &self.exclude_table);
+        add(&mut spec.excluded_columns, &self.exclude_column);
+        if self.track || self.whole_rows {
+            spec.tracking.get_or_insert_default().whole_rows |= self.whole_rows;
         }
         Ok(())
     }
@@ -136,6 +178,16 @@ impl Settings for Flags {
     }
 }
 
+fn add(entries: &mut Vec<String>, given: &[String]) {
+    for entry in given {
+        entries.extend((!entries.contains(entry)).then(|| entry.clone()));
+    }
+}
+
 fn parse_table(text: &str) -> Result<String, String> {
-    TableName::parse(text).map(|name| name.to_string()).map_err(|error| error.message)
+    TablePattern::parse(text).map(|pattern| pattern.to_string()).map_err(|error| error.message)
+}
+
+fn parse_column(text: &str) -> Result<String, String> {
+    ColumnName::parse(text).map(|name| name.to_string()).map_err(|error| error.message)
 }

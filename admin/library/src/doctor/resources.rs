@@ -11,6 +11,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Finding, Step, Urgency, unexamined};
+use crate::Error;
 use crate::resources::{Positions, State, failures, lag, remedies};
 use crate::text::{age_text, counted, escaped};
 
@@ -108,7 +109,7 @@ impl Case {
             case.expired = totals.expired;
             // A row that fails when it is loaded again stays among the delivered in the totals.
             if totals.failed > 0 || resource.kind == Delivery::KIND {
-                let waiting = failures::count(client, resource, 1).await;
+                let waiting = failures::visit_unaccepted::<Error>(client, resource, Some(1), |_| Ok(())).await;
                 case.has_failures = waiting.map_or(totals.failed > 0, |count| count > 0);
             }
         };
@@ -138,8 +139,10 @@ impl Case {
             _ => Urgency::Soon,
         };
         let stream = &self.stream;
+        let has_stopped_tables = self.state.blocker() == Some(Blocker::StoppedTables);
         let impact = match lost_in {
             _ if lost > 0 => format!("{} expired, or were lost, before delivery.", counted(lost, "record")),
+            _ if has_stopped_tables => "These tables differ from the source's. The others go on.".into(),
             Some(left) => {
                 let (records, left) = (counted(records, "record"), age_text(left));
                 format!("Stream {stream} holds {records} for it. Retention removes the first in {left}.")
@@ -147,13 +150,12 @@ impl Case {
             None => format!("Records wait in stream {stream} until retention removes them."),
         };
         let more_time = Step::run("To gain time:", format!("braid stream update {stream} --retention DURATION"));
-        let mut steps = self.state.blocker().map_or(vec![step], |blocker| {
-            remedies(blocker, &self.name)
-                .into_iter()
-                .map(|(instruction, command)| Step::run(instruction, command))
-                .collect()
-        });
-        steps.push(more_time);
+        let remedies = remedies(&self.state, &self.name).into_iter();
+        let mut steps = Vec::from_iter(remedies.map(|(instruction, command)| Step::run(instruction, command)));
+        if steps.is_empty() {
+            steps.push(step);
+        }
+        steps.extend((!has_stopped_tables).then_some(more_time));
         Some(Finding::new(urgency, format!("{} {cause}.", self.title()), impact, steps))
     }
 
@@ -192,12 +194,17 @@ impl Case {
         } else {
             "left out late or unreadable records"
         };
+        let accept = (self.kind == Delivery::KIND).then(|| {
+            Step::run("Or go on without them:", format!("braid delivery resolve {} --accept-loss", self.name))
+        });
+        // Late records are a part of a query's normal work.
+        let urgency = if replay.is_some() { Urgency::Soon } else { Urgency::Note };
         let failed = self.has_failures.then(|| {
             Finding::new(
-                Urgency::Note,
+                urgency,
                 format!("{} has {which}.", self.title()),
                 "Its error stream keeps them until retention removes them.".into(),
-                [self.step("See why they failed:", "errors")].into_iter().chain(replay).collect(),
+                [self.step("See why they failed:", "errors")].into_iter().chain(replay).chain(accept).collect(),
             )
         });
         let expired = (self.expired > 0).then(|| {
@@ -253,6 +260,14 @@ mod tests {
         assert_eq!(finding.urgency, Urgency::Now);
         assert!(finding.summary.ends_with("offsets 10 to 19."), "{}", finding.summary);
         assert_eq!(finding.steps[0].command.as_deref(), Some("braid delivery resolve lake --accept-loss"));
+    }
+
+    #[test]
+    fn failed_records_need_an_operator_but_late_ones_do_not() {
+        for (kind, urgency) in [("delivery", Urgency::Soon), ("trigger", Urgency::Soon), ("query", Urgency::Note)] {
+            let failed = Case { kind: kind.into(), has_failures: true, ..case(State::Running, 0.0) };
+            assert_eq!(diagnose(&[failed])[0].urgency, urgency, "{kind}");
+        }
     }
 
     #[test]

@@ -11,16 +11,40 @@ use crate::text::{bytes_text, counted};
 pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) -> Vec<Finding> {
     let positions = timeout_at(deadline, Positions::in_source(client, resource)).await.ok().and_then(Result::ok);
     let progress = positions.and_then(|positions| positions.source).unwrap_or_default();
-    let (name, failed) = (&resource.name, progress.counts.unwrap_or_default().failed);
-    let shortened = (failed > 0).then(|| {
+    let findings =
+        [slot(resource, &progress), failures(&resource.name, &progress), differences(&resource.name, &progress)];
+    findings.into_iter().flatten().collect()
+}
+
+fn failures(name: &str, progress: &SourceProgress) -> Option<Finding> {
+    let failed = progress.unresolved_failures();
+    (failed > 0).then(|| {
         Finding::new(
-            Urgency::Note,
+            Urgency::Soon,
             format!("Source {name} has left values out of {}.", counted(failed, "record")),
-            "They were too large for any stream.".into(),
-            vec![Step::run("See which:", format!("braid source errors {name}"))],
+            "They were too large for any stream, or no valid text. Copies lack them.".into(),
+            vec![
+                Step::run("See which:", format!("braid source errors {name}")),
+                Step::run("Correct them in the database. Then:", format!("braid source resolve {name} --accept-loss")),
+            ],
         )
-    });
-    slot(resource, &progress).into_iter().chain(shortened).collect()
+    })
+}
+
+/// A reload since the comparison may have removed them.
+fn differences(name: &str, progress: &SourceProgress) -> Option<Finding> {
+    let last = progress.verification.as_ref().filter(|last| last.resolved_version == progress.resolved_version)?;
+    (last.differing_tables > 0).then(|| {
+        Finding::new(
+            Urgency::Soon,
+            format!("The copy of source {name} differs in {}.", counted(last.differing_tables.into(), "table")),
+            format!("The last comparison with delivery {} has found that.", last.delivery),
+            vec![
+                Step::run("See which keys:", format!("braid source verify {name} --last")),
+                Step::run("Reload each table:", format!("braid source resolve {name} --reload --table TABLE")),
+            ],
+        )
+    })
 }
 
 fn slot(resource: &Resource, progress: &SourceProgress) -> Option<Finding> {
@@ -31,8 +55,8 @@ fn slot(resource: &Resource, progress: &SourceProgress) -> Option<Finding> {
         return None;
     }
     let mut steps = match (state.blocker(), state.advice(resource)) {
-        (Some(blocker), _) => {
-            remedies(blocker, name).into_iter().map(|(instruction, command)| Step::run(instruction, command)).collect()
+        (Some(_), _) => {
+            remedies(&state, name).into_iter().map(|(instruction, command)| Step::run(instruction, command)).collect()
         }
         (None, Some(advice)) if !is_running => vec![Step::manual(advice)],
         _ => vec![

@@ -1,7 +1,7 @@
 //! The options that create or change a delivery.
 
 use braid_client::Client;
-use braid_pipeline::{Delivery, Files};
+use braid_pipeline::{Delivery, Files, Format};
 
 use super::destination::{ServerFlags, apply_url, buckets, files, http, iceberg, postgres, search};
 use super::files::{FileFlags, apply_copy, omit_partition_columns};
@@ -10,6 +10,8 @@ use super::{OptionsError, Reset, clear, refuse, set};
 use crate::drafts;
 use crate::schemas::Version;
 use crate::units::{parse_bytes, parse_ms};
+
+const COPY_INTERVAL_MS: u64 = 1_000;
 
 #[derive(clap::Args)]
 pub struct DeliveryOptions {
@@ -20,7 +22,7 @@ pub struct DeliveryOptions {
                 opensearch+https://HOST/INDEX or https://HOST/PATH"
     )]
     pub to: Option<String>,
-    /// Write a shard's batch when its first record has waited this long [default: 10s]
+    /// Write a shard's batch when its first record has waited this long [default: 10s; 1s for a database copy in PostgreSQL]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
     every: Option<u64>,
     /// Write it earlier at this size [default: 64MiB for files, otherwise 5MiB]
@@ -97,7 +99,14 @@ impl DeliveryOptions {
         ("partition-by", |spec| iceberg(spec).is_none() && files(spec).is_some_and(|files| clear(&mut files.prefix))),
         ("keep-snapshots", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.keep_snapshots_ms))),
         ("warehouse", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.warehouse))),
-        ("source-table", |spec| spec.upsert.as_mut().is_some_and(|upsert| clear(&mut upsert.source_table))),
+        ("oauth", |spec| iceberg(spec).is_some()),
+        ("oauth-url", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.oauth_url))),
+        ("oauth-scope", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.oauth_scope))),
+        ("source-table", |spec| match &mut spec.upsert {
+            Some(upsert) => clear(&mut upsert.source_table),
+            None => iceberg(spec).is_some() && clear(&mut spec.source_table),
+        }),
+        ("drops", |spec| spec.copy.as_mut().is_some_and(|copy| clear(&mut copy.drops))),
         ("create-table", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.create_table))),
         ("keep-partition-columns", |spec| files(spec).is_some_and(omit_partition_columns)),
         ("keep-slashes", |spec| files(spec).is_some_and(|files| clear(&mut files.keep_slashes))),
@@ -141,13 +150,20 @@ impl DeliveryOptions {
         ("transform.timeout_ms", "function-timeout"),
         ("backup", "backup-to"),
         ("error_files", "errors-to"),
+        ("copy", "copy-of"),
+        ("transform", "function"),
+        ("declared", "schema-version"),
     ];
 
     /// Changes only what was given.
     pub fn apply(&self, spec: &mut Delivery) -> Result<(), OptionsError> {
         let old_buckets = buckets(spec).map(|files| files.cloned());
         if let Some(url) = &self.to {
+            let is_new = spec.destination.is_none();
             apply_url(spec, url)?;
+            if is_new && spec.copy.is_some() {
+                apply_copy_defaults(spec);
+            }
         }
         set(&mut spec.interval_ms, &self.every);
         set(&mut spec.batch_bytes, &self.batch_bytes);
@@ -162,7 +178,14 @@ impl DeliveryOptions {
 
     /// Adds what the spec takes from the cluster.
     pub async fn resolve(&self, spec: &mut Delivery, client: &Client, is_new: bool) -> Result<(), OptionsError> {
-        drafts::type_delivery(client, spec, self.steps.schema_version, is_new).await?;
+        if spec.copy.is_some() {
+            refuse(
+                &[("schema-version", self.steps.schema_version.is_some())],
+                "other deliveries than a database copy",
+            )?;
+        } else {
+            drafts::type_delivery(client, spec, self.steps.schema_version, is_new).await?;
+        }
         self.tables.resolve(spec, client).await
     }
 
@@ -209,6 +232,16 @@ impl StepFlags {
         }
         apply_copy("backup", &mut spec.backup, &self.backup_to, &self.backup_option)?;
         apply_copy("errors", &mut spec.error_files, &self.errors_to, &self.errors_option)
+    }
+}
+
+/// A copy in PostgreSQL should be current. One in files is an Iceberg table.
+fn apply_copy_defaults(spec: &mut Delivery) {
+    if postgres(spec).is_some() {
+        spec.interval_ms = Some(COPY_INTERVAL_MS);
+    } else if let Some(files) = files(spec) {
+        files.format = Format::Parquet.into();
+        files.iceberg.get_or_insert_default();
     }
 }
 

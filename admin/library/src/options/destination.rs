@@ -25,6 +25,12 @@ pub struct ServerFlags {
     /// The catalog's warehouse
     #[arg(long, value_name = "NAME", help_heading = "Iceberg")]
     warehouse: Option<String>,
+    /// Where the credentials of --oauth-file or --oauth-env get a token [default: the catalog's /v1/oauth/tokens]
+    #[arg(long, value_name = "URL", help_heading = "Iceberg")]
+    oauth_url: Option<String>,
+    /// The scope of that token [default: catalog]
+    #[arg(long, value_name = "SCOPE", help_heading = "Iceberg")]
+    oauth_scope: Option<String>,
     /// The table
     #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
     table: Option<String>,
@@ -55,12 +61,16 @@ impl ServerFlags {
             set(&mut iceberg.keep_snapshots_ms, &self.keep_snapshots);
             set(&mut iceberg.catalog, &self.catalog);
             set(&mut iceberg.warehouse, &self.warehouse);
+            set(&mut iceberg.oauth_url, &self.oauth_url);
+            set(&mut iceberg.oauth_scope, &self.oauth_scope);
             set(&mut iceberg.table, std::mem::replace(&mut table, &None));
         } else {
             let given = [
                 ("keep-snapshots", self.keep_snapshots.is_some()),
                 ("catalog", self.catalog.is_some()),
                 ("warehouse", self.warehouse.is_some()),
+                ("oauth-url", self.oauth_url.is_some()),
+                ("oauth-scope", self.oauth_scope.is_some()),
             ];
             refuse(&given, "--format iceberg")?;
         }

@@ -1,10 +1,12 @@
 //! The flags for upserts and for creating a table, and what they take from the source that writes the stream.
 
 use braid_client::{Client, Reason};
-use braid_pipeline::{Column, Delivery, Destination, Source, Spec, TableDefinition, TableDefinitions, TableName, harm};
+use braid_pipeline::{
+    Column, Delivery, Destination, Source, SourceState, Spec, TableDefinition, TableDefinitions, TableName, harm,
+};
 use braid_schema::Schema;
 
-use super::destination::postgres;
+use super::destination::{iceberg, postgres};
 use super::{OptionsError, refuse, set};
 
 #[derive(clap::Args)]
@@ -13,12 +15,15 @@ pub struct TableFlags {
     /// Keep only the newest record of each key, and apply a source's changes; for OpenSearch, the key is the document id
     #[arg(long, visible_alias = "document-id", value_name = "FIELDS", value_delimiter = ',')]
     upsert: Option<Vec<String>>,
-    /// With --upsert: apply only the changes of this table [default: the source's only table, or the one of the same name]
+    /// With --upsert or Iceberg: take only the changes of this table [default for --upsert: the source's only table, or the one of the same name]
     #[arg(long, value_name = "SCHEMA.TABLE")]
     source_table: Option<String>,
     /// Create PostgreSQL's table if it is missing [default: the columns of the source's table, or of the stream's schema]
     #[arg(long, value_name = "COLUMNS", value_parser = Schema::parse, require_equals = true)]
     create_table: Option<Option<Schema>>,
+    /// For a database copy: drop a column or a table when the source does [default: keep it]
+    #[arg(long)]
+    drops: bool,
 }
 
 impl TableFlags {
@@ -26,9 +31,16 @@ impl TableFlags {
         if let Some(key) = &self.upsert {
             spec.upsert.get_or_insert_default().key = key.iter().map(|field| field.trim().to_owned()).collect();
         }
-        match &mut spec.upsert {
-            Some(upsert) => set(&mut upsert.source_table, &self.source_table),
-            None => refuse(&[("source-table", self.source_table.is_some())], "a delivery with --upsert")?,
+        if iceberg(spec).is_some() {
+            set(&mut spec.source_table, &self.source_table);
+        } else if let Some(upsert) = &mut spec.upsert {
+            set(&mut upsert.source_table, &self.source_table);
+        } else {
+            refuse(&[("source-table", self.source_table.is_some())], "a delivery with --upsert, or to Iceberg")?;
+        }
+        match &mut spec.copy {
+            Some(copy) => copy.drops |= self.drops,
+            None => refuse(&[("drops", self.drops)], "a database copy")?,
         }
         match (postgres(spec), &self.create_table) {
             (Some(table), Some(Some(schema))) => table.create_table = columns(schema),
@@ -46,7 +58,7 @@ impl TableFlags {
             self.create_table == Some(None) && postgres(spec).is_some_and(|table| table.column.is_empty());
         let is_affected = needs_columns || self.upsert.is_some() || self.source_table.is_some();
         let may_loop = postgres(spec).is_some();
-        let tables = if may_loop || spec.upsert.is_some() {
+        let tables = if may_loop || spec.upsert.is_some() || self.source_table.is_some() {
             source_tables(client, spec).await?
         } else {
             TableDefinitions::new()
@@ -96,19 +108,36 @@ async fn source_tables(client: &Client, delivery: &Delivery) -> Result<TableDefi
     };
     let mut tables = TableDefinitions::new();
     for source in sources.iter().filter(|source| source.source == delivery.stream) {
-        let mut known: TableDefinitions = serde_json::from_slice(&source.state).unwrap_or_default();
+        let mut known = SourceState::decode(&source.state).unwrap_or_default().definitions;
         let spec = Source::from_bytes(&source.spec).map_err(crate::Error::from)?;
         if let Some(harm) = harm::of_delivery(delivery, &source.name, &spec) {
-            return Err(OptionsError::invalid(format!("--table: {harm}")));
+            let flag = if delivery.copy.is_some() { "to" } else { "table" };
+            return Err(OptionsError::invalid(format!("--{flag}: {harm}")));
         }
-        tables.extend(spec.tables.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())));
+        // A pattern also matches tables that no worker has seen yet.
+        let selection = spec.selection();
+        for name in selection.names().chain(delivery.chosen_table()) {
+            known.entry(name.to_string()).or_default();
+        }
+        known.retain(|name, _| TableName::parse(name).is_ok_and(|name| selection.has(&name)));
+        tables.extend(known);
     }
     Ok(tables)
 }
 
 /// Sets `source_table`, so that another table's deletes never reach the destination.
 fn choose_table(spec: &mut Delivery, mut tables: TableDefinitions) -> Result<Option<TableDefinition>, OptionsError> {
-    let (Some(upsert), false) = (&mut spec.upsert, tables.is_empty()) else { return Ok(None) };
+    let choose_one = |tables: TableDefinitions| {
+        let names = Vec::from_iter(tables.into_keys());
+        OptionsError::invalid(format!("--source-table: choose one of {}", names.join(", ")))
+    };
+    if tables.is_empty() {
+        return Ok(None);
+    }
+    let Some(upsert) = &mut spec.upsert else {
+        let is_unknown = spec.chosen_table().is_some_and(|name| !tables.contains_key(&name.to_string()));
+        return if is_unknown { Err(choose_one(tables)) } else { Ok(None) };
+    };
     let target = match &spec.destination {
         Some(Destination::Postgres(postgres)) => &postgres.table,
         Some(Destination::OpenSearch(search)) => &search.index,
@@ -118,10 +147,7 @@ fn choose_table(spec: &mut Delivery, mut tables: TableDefinitions) -> Result<Opt
     let matches =
         |name: &TableName| given.as_ref().map_or(tables.len() == 1 || name.table == *target, |given| given == name);
     let [name] = &Vec::from_iter(tables.keys().flat_map(|name| TableName::parse(name)).filter(matches))[..] else {
-        return Err(OptionsError::invalid(format!(
-            "--source-table: choose one of {}",
-            Vec::from_iter(tables.into_keys()).join(", ")
-        )));
+        return Err(choose_one(tables));
     };
     upsert.source_table = name.to_string();
     Ok(tables.remove(&upsert.source_table))

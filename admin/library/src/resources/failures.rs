@@ -1,8 +1,8 @@
 //! Reads the failures that no replay has sent yet.
 
 use braid_client::{Client, Fetched, Position, Reason, Record, Resource, SequenceNumber, Shard};
-use braid_env::time::unix_ms;
-use braid_pipeline::Failure;
+use braid_env::time::{from_unix_ms, unix_ms};
+use braid_pipeline::{Delivery, Failure, Spec};
 use braid_proto::v1;
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -39,6 +39,30 @@ pub(super) async fn visit_after<E: From<Error>>(
     resource: &Resource,
     replayed: &Positions,
     limit: Option<u64>,
+    visit: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<u64, E> {
+    visit_since(client, resource, replayed, 0, limit, visit).await
+}
+
+/// Like [`visit`], but leaves out the failures whose loss an operator has accepted.
+pub async fn visit_unaccepted<E: From<Error>>(
+    client: &Client,
+    resource: &Resource,
+    limit: Option<u64>,
+    visit: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<u64, E> {
+    let delivery = Delivery::from_bytes(&resource.spec).ok().filter(|_| resource.kind == Delivery::KIND);
+    let accepted_ms = delivery.map(|spec| spec.accepted_failures_ms).filter(|ms| *ms > 0);
+    let replayed = Positions::in_error_stream(client, resource).await?;
+    visit_since(client, resource, &replayed, accepted_ms.map_or(0, |ms| ms + 1), limit, visit).await
+}
+
+async fn visit_since<E: From<Error>>(
+    client: &Client,
+    resource: &Resource,
+    replayed: &Positions,
+    since_ms: u64,
+    limit: Option<u64>,
     mut visit: impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<u64, E> {
     if limit == Some(0) {
@@ -47,7 +71,11 @@ pub(super) async fn visit_after<E: From<Error>>(
     let (stream, mut count) = (&resource.error_stream, 0);
     for shard in client.list_shards(stream).await.map_err(Error::from)? {
         let processed = replayed.shard(shard.id).and_then(|position| position.processed);
-        let mut pages = Pages::Fetch(processed.map_or(Position::TrimHorizon, Position::AfterSequence));
+        let mut pages = Pages::Fetch(match processed {
+            Some(last) if last.arrival_s * 1000 >= since_ms => Position::AfterSequence(last),
+            _ if since_ms > 0 => Position::AtTimestamp(from_unix_ms(since_ms)),
+            _ => Position::TrimHorizon,
+        });
         while let Some(page) = pages.next(client, stream, &shard).await? {
             for (number, arrival_ms, data) in page {
                 // Other triggers and programs may write to the same dead-letter stream.

@@ -2,7 +2,7 @@
 
 use braid_client::{Client, ConsumerGroupShard, Offset, Reader, Reason, Resource, SequenceNumber, ShardId};
 use braid_pipeline::{
-    Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Source, SourceProgress, Spec,
+    Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Source, SourceProgress, SourceState, Spec,
 };
 
 use crate::Error;
@@ -25,10 +25,10 @@ impl Positions {
     pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Error> {
         if resource.kind == Source::KIND {
             let runner = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
-            return Ok(Positions {
-                totals: runner.source.as_ref().and_then(|source| source.counts).unwrap_or_default(),
-                ..runner
-            });
+            let state = SourceState::decode(&resource.state).unwrap_or_default();
+            let source = runner.source.map(|leased| state.checkpoint(leased)).or(state.base);
+            let totals = source.as_ref().and_then(|source| source.counts).unwrap_or_default();
+            return Ok(Positions { totals, source, ..runner });
         }
         let mut positions = Positions::fetch(client, &resource.source, &resource.consumer_group).await?;
         if resource.kind == Query::KIND {

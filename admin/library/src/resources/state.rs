@@ -85,9 +85,9 @@ impl State {
 
     /// The user's next step.
     pub fn advice(&self, Resource { kind, name, .. }: &Resource) -> Option<String> {
-        if let Some(blocker) = self.blocker() {
+        if self.blocker().is_some() {
             let remedies =
-                remedies(blocker, name).into_iter().map(|(instruction, command)| format!("{instruction} `{command}`."));
+                remedies(self, name).into_iter().map(|(instruction, command)| format!("{instruction} `{command}`."));
             return Some(Vec::from_iter(remedies).join(" "));
         }
         Some(match self {
@@ -122,7 +122,11 @@ impl fmt::Display for State {
 }
 
 /// What an operator can do about a blocker: each a sentence that ends with a colon, and its command.
-pub(crate) fn remedies(blocker: Blocker, name: &str) -> Vec<(&'static str, String)> {
+pub(crate) fn remedies(state: &State, name: &str) -> Vec<(&'static str, String)> {
+    let Some(blocker) = state.blocker() else { return Vec::new() };
+    // Only the worker knows which tables are affected.
+    let mut quoted = state.reason().unwrap_or_default().split('`');
+    let reload = quoted.rfind(|text| text.starts_with("braid source resolve ")).map(escaped);
     let remedies: &[_] = match blocker {
         Blocker::LostRows => &[("Restore a later state of the database, or go on without these rows:", "accept-loss")],
         Blocker::LostPositions => &[
@@ -136,6 +140,13 @@ pub(crate) fn remedies(blocker: Blocker, name: &str) -> Vec<(&'static str, Strin
         Blocker::LostCommits => {
             let instruction = "Bring back the table's later state. Or deliver again from the arrival of the oldest lost record; `latest` accepts the loss:";
             return vec![(instruction, format!("braid delivery reset {name} --to TIME"))];
+        }
+        Blocker::StoppedTables => {
+            return Vec::from_iter(reload.map(|command| ("Fix the cause, and reload these tables:", command)));
+        }
+        Blocker::LostChanges if reload.is_some() => {
+            let accept = ("Or go on without these changes:", format!("braid source resolve {name} --accept-loss"));
+            return reload.map(|command| ("Reload these tables:", command)).into_iter().chain([accept]).collect();
         }
         Blocker::LostChanges => {
             &[("Take a new snapshot of all tables:", "reload"), ("Or go on without these changes:", "accept-loss")]

@@ -6,6 +6,7 @@ use braid_admin::options::{DeliveryOptions, Reset};
 use braid_client::Client;
 use braid_pipeline::Delivery;
 
+use crate::commands::resource::copy;
 use crate::commands::resource::edit::{Settings, with_default_user};
 use crate::commands::resource::secrets::Source;
 use crate::commands::worker;
@@ -40,6 +41,12 @@ struct SecretFlags {
     /// The environment variable with that key
     #[arg(long, value_name = "VARIABLE")]
     token_env: Option<String>,
+    /// A file with the catalog's OAuth credentials, CLIENT_ID:SECRET
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["oauth_env", "token_file", "token_env"])]
+    oauth_file: Option<PathBuf>,
+    /// The environment variable with those credentials
+    #[arg(long, value_name = "VARIABLE", conflicts_with_all = ["token_file", "token_env"])]
+    oauth_env: Option<String>,
 }
 
 impl Settings for Flags {
@@ -53,6 +60,9 @@ impl Settings for Flags {
     }
 
     async fn resolve(&self, spec: &mut Delivery, client: &Client, is_new: bool) -> Result<(), Failure> {
+        if is_new {
+            copy::check_source(spec, client).await?;
+        }
         Ok(self.options.resolve(spec, client, is_new).await?)
     }
 
@@ -62,6 +72,7 @@ impl Settings for Flags {
             Source { stem: "s3-key", file: &flags.s3_key_file, variable: &flags.s3_key_env },
             Source { stem: "password", file: &flags.password_file, variable: &flags.password_env },
             Source { stem: "token", file: &flags.token_file, variable: &flags.token_env },
+            Source { stem: "oauth", file: &flags.oauth_file, variable: &flags.oauth_env },
         ]
     }
 }

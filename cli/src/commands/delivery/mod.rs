@@ -2,7 +2,7 @@
 
 mod flags;
 
-use braid_pipeline::{Delivery, Spec};
+use braid_pipeline::{DatabaseCopy, Delivery, Spec};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation};
@@ -10,7 +10,7 @@ use super::resource::{self, Verb, reset, resolve};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::Format;
-use flags::Flags;
+pub use flags::Flags;
 
 /// Copy a stream to files, S3, Iceberg, PostgreSQL, OpenSearch or HTTP
 #[derive(clap::Subcommand)]
@@ -45,7 +45,8 @@ pub enum Command {
     Update(edit::Update<Flags>),
     /// Decide how a delivery goes on that can't do so by itself
     ///
-    /// `describe` says when this is needed. The decision covers only what the delivery waits for now.
+    /// `describe` says when this is needed. The decision covers only what the delivery waits for now, or the records that
+    /// have failed so far.
     #[command(override_usage = "braid delivery resolve <--accept-loss|--reload|--abandon-batch> <NAME>")]
     Resolve(resolve::Args),
     /// Move a delivery to another time in its stream
@@ -78,6 +79,9 @@ pub struct SourceFlags {
     /// Split each record into the JSON values that it holds
     #[arg(long)]
     split_json: bool,
+    /// Copy all tables of this source to PostgreSQL or Iceberg, as `braid source create --copy-to` does
+    #[arg(long, value_name = "SOURCE")]
+    copy_of: Option<String>,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -90,6 +94,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 direct_put: source.direct_put,
                 keep_aggregates: source.keep_aggregates,
                 split: source.split.map(String::into_bytes).or(source.split_json.then(Vec::new)),
+                copy: source.copy_of.map(|source| DatabaseCopy { source, ..DatabaseCopy::default() }),
                 ..Default::default()
             };
             edit::create(creation, spec, &*flags, endpoints, format).await

@@ -1,8 +1,8 @@
 //! `create` and `update`: applies flags to a spec, checks it here so that errors name flags, and stores it.
 
 use braid_admin::options::{self, Reset};
-use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
-use braid_pipeline::{Kind, Message, Spec};
+use braid_client::{Client, NewResource, Resource, ResourceUpdate, Secrets};
+use braid_pipeline::{Kind, Spec};
 use clap::builder::PossibleValuesParser;
 
 use super::secrets::{self, Source};
@@ -45,7 +45,7 @@ pub trait Settings {
 #[derive(clap::Args)]
 pub struct Creation {
     #[command(flatten)]
-    change: Change,
+    pub(super) change: Change,
     /// The stream to read
     #[arg(long)]
     pub stream: String,
@@ -60,12 +60,22 @@ pub struct Creation {
 #[derive(clap::Args)]
 pub struct Update<S: Settings + clap::Args> {
     #[command(flatten)]
-    change: Change,
+    pub(super) change: Change,
     /// Reset these settings to their defaults, before the other flags apply
     #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = S::unset_parser())]
-    unset: Vec<String>,
+    pub(super) unset: Vec<String>,
     #[command(flatten)]
     pub settings: Box<S>,
+}
+
+impl Creation {
+    pub(super) fn resource(&self, spec: &impl Spec, secrets: Secrets) -> NewResource {
+        NewResource::new(spec.encode_to_vec())
+            .secrets(secrets)
+            .tags(self.tags.iter().cloned().collect())
+            .paused(self.paused)
+            .refuse_harm(true)
+    }
 }
 
 pub async fn create<S: Settings>(
@@ -82,12 +92,7 @@ pub async fn create<S: Settings>(
     if admin.resources.describe(&creation.change.name).await.is_err() {
         S::prepare(&mut spec, &admin.client, format).await?;
     }
-    let new = NewResource::new(spec.encode_to_vec())
-        .secrets(secrets)
-        .tags(creation.tags.into_iter().collect())
-        .paused(creation.paused)
-        .refuse_harm(true);
-    let created = admin.resources.create(&creation.change.name, new).await?;
+    let created = admin.resources.create(&creation.change.name, creation.resource(&spec, secrets)).await?;
     if let Some(uses) = uses(&created).filter(|_| Kind::named(S::Spec::KIND).is_some_and(Kind::reads_stream)) {
         let earlier = if uses.start_ms > 0 { "; earlier records are skipped" } else { "" };
         let start = report::start_text(uses.start_ms);
@@ -112,8 +117,19 @@ pub async fn update<S: Settings + clap::Args>(
         return admin.conclude(resource, "Nothing to change in", no_wait).await;
     }
     S::prepare(&mut spec, &admin.client, format).await?;
-    let update = ResourceUpdate::new(resource.version, spec.encode_to_vec()).secrets(secrets).refuse_harm(true);
-    admin.conclude(admin.resources.update(&name, update).await?, "Updated", no_wait).await
+    admin.conclude(admin.replace(&resource, &spec, secrets).await?, "Updated", no_wait).await
+}
+
+impl Admin {
+    pub(super) async fn replace(
+        &self,
+        old: &Resource,
+        spec: &impl Spec,
+        secrets: Secrets,
+    ) -> Result<Resource, Failure> {
+        let update = ResourceUpdate::new(old.version, spec.encode_to_vec()).secrets(secrets).refuse_harm(true);
+        Ok(self.resources.update(&old.name, update).await?)
+    }
 }
 
 /// Applies `--unset` and then the other flags. Returns the secrets that change.

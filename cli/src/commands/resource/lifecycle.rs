@@ -28,20 +28,29 @@ const OWN_STREAMS: &str = "the streams that it owns";
 impl Admin {
     /// Prints what was `done` and the state that followed. The change is stored, so no state is a failure.
     pub(super) async fn conclude(&self, mut resource: Resource, done: &str, no_wait: bool) -> Result<(), Failure> {
+        let state = self.settle(&mut resource, no_wait).await;
+        match self.format {
+            Format::Json => Ok(print_json(&json!(Pipeline::new(&resource, &state)))?),
+            Format::Table => self.print_outcome(&resource, &state, done),
+        }
+    }
+
+    /// The state that follows a change.
+    pub(super) async fn settle(&self, resource: &mut Resource, no_wait: bool) -> State {
         let verdict = if no_wait || resource.paused {
             None
         } else {
-            waiting("waiting for a worker".into(), self.verdict(&mut resource)).await
+            waiting("waiting for a worker".into(), self.verdict(resource)).await
         };
-        let state = verdict.unwrap_or_else(|| match State::new(&resource) {
+        verdict.unwrap_or_else(|| match State::new(resource) {
             State::NoWorker => State::Starting,
             state => state,
-        });
-        if self.format == Format::Json {
-            return Ok(print_json(&json!(Pipeline::new(&resource, &state)))?);
-        }
+        })
+    }
+
+    pub(super) fn print_outcome(&self, resource: &Resource, state: &State, done: &str) -> Result<(), Failure> {
         print_line(&format!("{done} {} {}: {state}", self.kind, resource.name))?;
-        if let Some(advice) = state.advice(&resource) {
+        if let Some(advice) = state.advice(resource) {
             note(self.format, &advice);
         }
         Ok(())

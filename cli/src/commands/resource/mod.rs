@@ -1,5 +1,6 @@
 //! The verbs that deliveries, triggers, queries, channels and sources share. Each kind adds only the flags that make its spec.
 
+pub mod copy;
 pub mod edit;
 mod failures;
 mod lifecycle;
@@ -9,6 +10,7 @@ pub mod reset;
 pub mod resolve;
 pub mod secrets;
 mod slot;
+pub mod verify;
 
 use std::time::Duration;
 
@@ -106,6 +108,10 @@ impl Admin {
     pub async fn connect(kind: &'static str, endpoints: &Endpoints, format: Format) -> Result<Admin, Failure> {
         let client = endpoints.connect().await?;
         Ok(Admin { kind, resources: client.resources(kind), client, format })
+    }
+
+    fn for_kind(&self, kind: &'static str) -> Admin {
+        Admin { kind, resources: self.client.resources(kind), client: self.client.clone(), format: self.format }
     }
 
     async fn fetch(&self, name: &str) -> Result<Resource, Failure> {

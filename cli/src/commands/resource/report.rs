@@ -168,7 +168,12 @@ pub fn start_text(start_ms: u64) -> String {
 fn flatten(path: &str, value: &Value, rows: &mut Rows) {
     let (label, text) = match (value, value.as_u64()) {
         (Value::Null | Value::Bool(false), _) => return,
-        _ if path == "resolutions" => return,
+        _ if matches!(path, "resolutions" | "reloaded_tables" | "verify") => return,
+        (Value::Object(_), _) if path == "tracking" => {
+            (path, if value["whole_rows"] == true { "on, with whole rows" } else { "on" }.to_owned())
+        }
+        (_, Some(0)) if path == "accepted_failures_ms" => return,
+        (_, Some(ms)) if path == "accepted_failures_ms" => ("failures accepted", format!("up to {}", utc(ms))),
         (Value::Object(_), _) if path == "postgres.create_table" => {
             (path, ["name", "data_type"].map(|key| value[key].as_str().unwrap_or_default()).join(" "))
         }

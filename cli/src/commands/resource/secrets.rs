@@ -10,10 +10,11 @@ use braid_pipeline::secret;
 use crate::exit::Failure;
 
 /// The stem of each pair of flags, and the secrets that it holds, separated by colons.
-const FLAGS: [(&str, &[&str]); 3] = [
+const FLAGS: [(&str, &[&str]); 4] = [
     ("s3-key", &[secret::S3_ACCESS_KEY_ID, secret::S3_SECRET_ACCESS_KEY]),
     ("password", &[secret::PASSWORD]),
     ("token", &[secret::TOKEN]),
+    ("oauth", &[secret::OAUTH_CLIENT_ID, secret::OAUTH_CLIENT_SECRET]),
 ];
 
 /// The values of `--STEM-file` and `--STEM-env`.
