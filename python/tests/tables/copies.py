@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import subprocess
 
 from cluster import BOUND_S, wait_for
 from servers import PASSWORD
@@ -20,6 +21,39 @@ def deliver(cli, name, stream, url, *flags):
 def copy(cli, stream, database, table, *flags):
     """The delivery has the table's name."""
     deliver(cli, table, stream, database.url, "--table", table, PASSWORD, *flags)
+
+
+def copy_database(cli, shop, stream, warehouse, *flags):
+    """Creates the source `shop` with the delivery `shop-copy`."""
+    capture(cli, shop, stream, "--table=public.*", "--copy-to", warehouse.url, "--copy-option=every=200ms", *flags)
+
+
+def expect_equal(shop, warehouse, *tables):
+    """Compares the columns that the source has, by name, with their types."""
+    for table in tables:
+        names = shop(f"SELECT string_agg(quote_ident(attname), ',' ORDER BY attnum) {_columns(table)}")
+        select = f"(SELECT {names} FROM {table})"
+        expect(lambda select=select: _rows_or_none(warehouse, select), shop.rows(select))
+
+
+def column_types(database, table):
+    select = f"SELECT json_object_agg(attname, format_type(atttypid, atttypmod) ORDER BY attnum) {_columns(table)}"
+    return json.loads(database(select) or "null")
+
+
+def _columns(table):
+    return f"FROM pg_attribute WHERE attrelid = to_regclass($${table}$$) AND attnum > 0 AND NOT attisdropped"
+
+
+def _rows_or_none(database, table):
+    with contextlib.suppress(subprocess.CalledProcessError):
+        return database.rows(table)
+
+
+def run(cluster, *arguments):
+    """Returns the exit code, and all that the command says on one line."""
+    done = subprocess.run(cluster.command(*arguments), capture_output=True, text=True, timeout=BOUND_S, check=False)
+    return done.returncode, " ".join((done.stdout + done.stderr).split())
 
 
 def events(stream, count):
