@@ -52,7 +52,7 @@ pub enum Command {
     Resolve(resolve::SourceArgs),
     /// Compare the database with its copy in PostgreSQL, and name the keys that differ
     ///
-    /// Both are read as of one position in the WAL, while writes go on. Exit code 1 if they differ.
+    /// Both are read as of one position in the WAL, while writes go on. Exit code 4 if they differ.
     Verify(verify::Args),
     #[command(flatten)]
     Shared(Verb),

@@ -142,6 +142,13 @@ fn the_page_on_sources_works_with_postgres() {
 }
 
 #[test]
+fn the_page_on_database_copies_works_with_postgres() {
+    let mut postgres = Server::start("postgres");
+    let page = Page::read("use/database-copy.md", &[("localhost:5432", postgres.address())]);
+    run_page(&page, &["postgres"]).shell.until("braid source verify shop", &["equals source shop"]);
+}
+
+#[test]
 fn the_page_on_triggers_works_with_python() {
     let page = Page::read("use/triggers.md", &[("localhost:8080", Endpoint::start().address.to_string())]);
     run_page(&page, &["python"]).shell.until("braid trigger describe hook", &[" 3 delivered, 0 failed"]);
