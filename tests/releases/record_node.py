@@ -94,6 +94,10 @@ stream delete deleted
     --token-file secret
 14 delivery create newest --stream orders --paused --to opensearch+https://search.invalid/orders --upsert id \
     --source-table public.orders
+19 source create store --from postgres://braid@db.invalid/store --table 'public.*' --stream store --paused \
+    --password-file secret --exclude-table 'tmp_*' --exclude-column users.pin \
+    --copy-to postgres://braid@db.invalid/copy --copy-drops
+19 delivery create store --stream store --paused --copy-of store --to postgres://braid@db.invalid/second
 15 stream create scaled --shards 1 --retention 8760h
 15 put scaled --file lines --producer before-split
 15 shard split scaled 0

@@ -15,6 +15,7 @@ PORTS: list[str] = []
 PROGRAMS = {
     "worker": """
 [ ! -e database.sql ] || psql $DATABASE --quiet -v ON_ERROR_STOP=1 --single-transaction --file database.sql
+[ ! -e origin.sql ] || psql $DATABASE --quiet -v ON_ERROR_STOP=1 --file origin.sql
 echo "directories = ['lake']
 hosts = ['127.0.0.1']
 metrics_listen = '$METRICS'" >worker.toml
@@ -30,12 +31,17 @@ braid schema set sensors 'device string, ts timestamp, temp int'
 braid schema set doors 'device string, opened timestamp'
 braid reference set rooms rooms.csv
 psql $DATABASE -c 'create table orders (id int primary key, total int)' -c 'insert into orders values (1, 10), (2, 20), (3, 30)'
+psql $DATABASE -c 'create database origin' -c '\\connect origin' -c 'create table users (id int primary key, age int)' \
+  -c 'insert into users values (1, 30)'
 """
 
 RESOURCES = """
 braid source create shop --from $DATABASE --table public.orders --stream orders --password-env PGPASSWORD
 braid delivery create copy --stream orders --to $DATABASE --table copy --upsert id --create-table \
   --password-env PGPASSWORD --every 200ms
+braid source create origin --from ${DATABASE%/*}/origin --table 'public.*' --stream origin --password-env PGPASSWORD \
+  --whole-rows --copy-to $DATABASE
+braid delivery create changes --stream origin --copy-of origin --to "file://$PWD/lake/origin" --every 1s
 braid delivery create calls --stream calls --to "file://$PWD/lake/calls" --format iceberg --partition-by site --every 1s
 psql $DATABASE -c 'create table items (name text, price int constraint cheap check (price < 10))'
 braid delivery create items --stream baskets --to $DATABASE --table items --jq '.items[]' --password-env PGPASSWORD --every 200ms
@@ -60,6 +66,7 @@ CALLS = [f"{number},site-{number % 2},0.{number}5" for number in range(9)]
 OTHERS = [
     "source describe shop",
     "source list",
+    "source verify origin",
     "source errors shop",
     "source tag shop team=web",
     "source update shop --warn-wal 2GiB --no-wait",
@@ -113,12 +120,14 @@ def interrupt(cluster: Cluster, program: Path) -> None:
         totals("copy", delivered=5),
         totals("calls", delivered=3),
         totals("items", delivered=1, failed=1),
+        Step("braid source verify origin -o json", [{"equal": True, "rows": 1}], waits=True),
         Step("braid get rises --lines", [{"temp": 20}, {"temp": 21}], waits=True),
     ]:
         step.take(cluster, program)
     interrupt_iceberg(cluster, program)
     # Newer versions of pg_dump write commands that older ones of psql don't know.
     cluster.shell(program, r"pg_dump $DATABASE | grep -vE '^\\(un)?restrict ' >database.sql")
+    cluster.shell(program, r"pg_dump --create ${DATABASE%/*}/origin | grep -vE '^\\(un)?restrict ' >origin.sql")
     wait_for_leases_to_expire(cluster, program)
 
 
@@ -147,6 +156,7 @@ def steps() -> list[Step]:
         Step(put_readings({"00:03": 26, "00:45": 0})),
         Step(put_door("00:45")),
         *database_steps(),
+        *copy_steps(),
         totals("calls", delivered=len(CALLS), failed=0),
         Step(READ_ICEBERG, CALLS, waits=True),
         Step("braid get rises --lines", rises, waits=True),
@@ -170,4 +180,14 @@ def database_steps() -> list[Step]:
         Step(sql("delete from braid_positions") + "\n" + put("baskets", [{"items": [{"name": "urn", "price": 9}]}])),
         Step("braid delivery resolve items --accept-loss --no-wait -o json || true", [{"name": "items"}], waits=True),
         Step(sql("select name from items order by name"), ["pot", "tea", "urn"], waits=True),
+    ]
+
+
+def copy_steps() -> list[Step]:
+    """The copy must know its table from the stored state: it would leave another table with rows alone."""
+    return [
+        Step("psql ${DATABASE%/*}/origin -qc 'alter table users add height int default 170'"),
+        Step("braid source resolve origin --reload >/dev/null"),
+        Step("braid source verify origin -o json || true", [{"equal": True, "rows": 1}], waits=True),
+        Step(sql("table users"), ["1|30|170"]),
     ]

@@ -71,7 +71,9 @@ def test_an_excluded_column_never_enters_the_stream(cli, stream, shop, warehouse
     shop("ALTER TABLE users REPLICA IDENTITY FULL")
     copy_database(cli, shop, stream, warehouse, "--exclude-column=users.pin")
     expect(lambda: column_types(warehouse, "users"), {"id": "integer", "name": "text"})
-    shop("UPDATE users SET name = 'Bo'; ALTER TABLE users RENAME pin TO code; INSERT INTO users VALUES (2, 'hush', 'Cy')")
+    shop(
+        "UPDATE users SET name = 'Bo'; ALTER TABLE users RENAME pin TO code; INSERT INTO users VALUES (2, 'hush', 'Cy')"
+    )
     expect(lambda: warehouse.rows("users"), ["(1,Bo)", "(2,Cy)"])
     assert "hush" not in json.dumps(events(stream, 3))
     assert cli("source", "verify", "shop")[0]["equal"]
@@ -117,7 +119,9 @@ def test_an_existing_source_gets_a_copy(cli, refused, stream, shop, warehouse):
     events(stream, 2)
     flags = ["--stream", stream.name, "--to", warehouse.url, "--copy-of=shop"]
     assert "source update shop --track" in refused("delivery", "create", "early", *flags)
-    said = cli("source", "update", "shop", "--table=lines", "--copy-to", warehouse.url, "--copy-password-env=PGPASSWORD")
+    said = cli(
+        "source", "update", "shop", "--table=lines", "--copy-to", warehouse.url, "--copy-password-env=PGPASSWORD"
+    )
     assert (said[0]["state"], said[0]["copy"]["state"]) == ("running", "running")
     shop("INSERT INTO users VALUES (3, 'Cy')")
     expect_equal(shop, warehouse, "users", "lines")
@@ -187,8 +191,12 @@ def test_verify_names_the_keys_that_differ_under_writes(cluster, cli, stream, sh
             code, said = run(cluster, "source", "verify", "shop")
         finally:
             writer.terminate()
-    assert code == 1
-    for difference in ("users (1) its values differ", "lines (2,a) the copy lacks it", "lines (2,b) only the copy has it"):
+    assert code == 4
+    for difference in (
+        "users (1) its values differ",
+        "lines (2,a) the copy lacks it",
+        "lines (2,b) only the copy has it",
+    ):
         assert difference in said
     assert said.count("public.") == 3
     code, said = run(cluster, "doctor")
@@ -205,9 +213,11 @@ def test_verify_finds_one_altered_cell_among_a_million_rows(cluster, cli, stream
     copy_database(cli, shop, stream, warehouse)
     expect(lambda: column_types(warehouse, "big") and warehouse("SELECT count(*) FROM big"), "1000000", bound_s=600)
     warehouse("UPDATE big SET cell = cell + 1 WHERE id = 765432")
-    said = subprocess.run(cluster.command("source", "verify", "shop", "--output=json"), capture_output=True, check=False)
+    said = subprocess.run(
+        cluster.command("source", "verify", "shop", "--output=json"), capture_output=True, check=False
+    )
     result = json.loads(said.stdout)
-    assert (said.returncode, result["rows"]) == (1, 1_000_000)
+    assert (said.returncode, result["rows"]) == (4, 1_000_000)
     assert result["differences"] == [{"table": "public.big", "key": "(765432)", "reason": "its values differ"}]
 
 

@@ -9,7 +9,7 @@ SHOP = """
 """
 CARRIED_OVER = {
     "added": "ALTER TABLE users ADD a text, ADD b int NOT NULL DEFAULT 7, ADD c int[] DEFAULT '{1,2}'",
-    "added, with a quote": "ALTER TABLE users ADD a text DEFAULT $$it's \\ \"so\"$$, ADD b timestamptz DEFAULT now()",
+    "added, with a quote": 'ALTER TABLE users ADD a text DEFAULT $$it\'s \\ "so"$$, ADD b timestamptz DEFAULT now()',
     "added, with a volatile default": "ALTER TABLE users ADD a float8 DEFAULT random()",
     "renamed": "ALTER TABLE users RENAME name TO nick; ALTER TABLE users RENAME id TO number",
     "swapped": "ALTER TABLE users RENAME name TO x; ALTER TABLE users RENAME age TO name; ALTER TABLE users RENAME x TO age",
@@ -66,7 +66,9 @@ def test_a_dropped_column_or_table_stays_unless_the_user_asks(cli, stream, shop,
     ],
     ids=["type", "key"],
 )
-def test_another_change_stops_only_its_table_and_names_the_fix(cluster, cli, stream, shop, warehouse, migration, reason):
+def test_another_change_stops_only_its_table_and_names_the_fix(
+    cluster, cli, stream, shop, warehouse, migration, reason
+):
     shop(SHOP)
     copy_database(cli, shop, stream, warehouse)
     expect_equal(shop, warehouse, "users")

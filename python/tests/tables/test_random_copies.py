@@ -1,6 +1,6 @@
 """Seeded runs of changes, migrations, reloads and restarts. Each table's copy ends equal, or a status names the table.
 
-BRAID_COPY_SEEDS chooses other seeds, such as 100-120.
+COPY_SEEDS chooses other seeds, such as 100-120.
 """
 
 import itertools
@@ -21,8 +21,10 @@ LARGE = "(SELECT string_agg(md5(n::text || id), '') FROM generate_series(1, 300)
 
 
 def seeds():
-    first, _, last = os.environ.get("BRAID_COPY_SEEDS", "1-4").partition("-")
-    return [pytest.param(seed, marks=[pytest.mark.slow] * (seed > 1)) for seed in range(int(first), int(last or first) + 1)]
+    first, _, last = os.environ.get("COPY_SEEDS", "1-4").partition("-")
+    return [
+        pytest.param(seed, marks=[pytest.mark.slow] * (seed > 1)) for seed in range(int(first), int(last or first) + 1)
+    ]
 
 
 class Application:
@@ -77,7 +79,9 @@ class Application:
 
     def change_key(self, table):
         step = self.rng.randrange(1, 300)
-        return f"UPDATE {table} SET id = id + {step} WHERE {self.some()} AND id + {step} NOT IN (SELECT id FROM {table});"
+        return (
+            f"UPDATE {table} SET id = id + {step} WHERE {self.some()} AND id + {step} NOT IN (SELECT id FROM {table});"
+        )
 
     def truncate(self, table):
         return f"TRUNCATE {table};"
@@ -134,7 +138,9 @@ def state(cli):
 
 def verify(cluster):
     """`None` if there was no comparison."""
-    done = subprocess.run(cluster.command("source", "verify", "shop", "--output=json"), capture_output=True, check=False)
+    done = subprocess.run(
+        cluster.command("source", "verify", "shop", "--output=json"), capture_output=True, check=False
+    )
     return json.loads(done.stdout) if done.stdout else None
 
 

@@ -18,7 +18,9 @@ def test_an_undecodable_row_fails_alone(cluster, cli, postgres, stream, warehous
     copy_database(cli, shop, stream, warehouse)
     shop(r"""SET client_encoding = UTF8; INSERT INTO "menü" VALUES (3, E'\x81'), (4, 'é')""")
     expect(lambda: column_types(warehouse, '"menü"') and warehouse.rows('"menü"'), ["(1,€)", "(4,é)"])
-    expect(lambda: [failure["errorCode"] for failure in cli("source", "errors", "shop")], ["Source.UndecodableValue"] * 2)
+    expect(
+        lambda: [failure["errorCode"] for failure in cli("source", "errors", "shop")], ["Source.UndecodableValue"] * 2
+    )
     expect(lambda: "Source shop has left values out of 2 records" in run(cluster, "doctor")[1], True)
     assert run(cluster, "doctor")[0] != 0
     cli("source", "resolve", "shop", "--accept-loss")

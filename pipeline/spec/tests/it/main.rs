@@ -1,5 +1,6 @@
 //! The specs of resources, and their small languages.
 
+mod copies;
 mod pattern;
 mod prefix;
 mod schema;
