@@ -1,9 +1,10 @@
 //! What a worker knows about the cluster's other sources and deliveries, also the paused ones, as of its last heartbeat.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 
 use braid_client::Assignment;
-use braid_pipeline::{Delivery, Selection, Source, Spec};
+use braid_pipeline::{Delivery, Selection, Source, SourceState, Spec};
 
 #[derive(Default)]
 pub struct Peers(Mutex<Vec<Assignment>>);
@@ -24,8 +25,10 @@ impl Peers {
             .collect()
     }
 
-    pub fn source(&self, name: &str) -> Option<Source> {
-        Source::from_bytes(&self.find(Source::KIND, name)?.resource.spec).ok()
+    /// The names of the tables that a source reads now. `None` if it is gone, or does not track them.
+    pub fn tracked_tables(&self, source: &str) -> Option<BTreeSet<String>> {
+        let base = SourceState::decode(&self.find(Source::KIND, source)?.resource.state).ok()?.base?;
+        Some(base.tables.into_iter().filter_map(|table| Some(table.tracked?.name)).collect())
     }
 
     pub fn delivery(&self, name: &str) -> Option<Assignment> {

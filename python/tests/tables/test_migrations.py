@@ -106,3 +106,13 @@ def test_rows_that_change_outside_of_the_wal_are_reported(cli, stream, shop, war
     cli("source", "resolve", "shop", "--reload", "--table=days")
     expect_equal(shop, warehouse, "days")
     expect(lambda: cli("source", "describe", "shop")[0]["state"], "running")
+
+
+def test_a_stopped_table_that_the_source_no_longer_reads_is_no_problem(cli, stream, shop, warehouse):
+    shop(SHOP)
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "users")
+    shop("ALTER TABLE users ALTER age TYPE text")
+    expect_waiting(cli, "delivery", "shop-copy", "--table public.users")
+    cli("source", "update", "shop", "--exclude-table=users")
+    expect(lambda: cli("delivery", "describe", "shop-copy")[0]["state"], "running")

@@ -1,11 +1,14 @@
 """Values and events that once stopped a source, or made upserts differ while everything said `running`."""
 
 import json
+import os
+import subprocess
+import tempfile
 
 import pytest
 from cluster import wait_for
 from copies import capture, column_types, copy, copy_database, events, expect, expect_equal, expect_waiting, run
-from servers import PASSWORD, Database
+from servers import PASSWORD, Database, Server
 
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'a'), (2, 'b');"
 
@@ -147,3 +150,27 @@ def test_a_source_and_a_delivery_may_share_their_name(cli, stream, shop, warehou
     capture(cli, shop, stream, "--table=shop")
     copy(cli, stream, warehouse, "shop", "--upsert=id", "--create-table")
     expect_equal(shop, warehouse, "shop")
+
+
+def test_upserts_that_begin_after_the_snapshot_get_a_warning(cluster, cli, stream, shop, warehouse):
+    shop(ORDERS)
+    capture(cli, shop, stream, "--table=orders")
+    flags = ["--stream", stream.name, "--to", warehouse.url, PASSWORD, "--upsert=id", "--create-table"]
+    advice = "braid source resolve shop --reload"
+    assert advice not in run(cluster, "delivery", "create", "early", "--table=early", *flags)[1]
+    assert advice in run(cluster, "delivery", "create", "late", "--table=late", "--from=latest", *flags)[1]
+    assert advice in run(cluster, "delivery", "reset", "early", "--to=latest", "--dry-run")[1]
+
+
+def test_yen_stay_yen(cli, stream, monkeypatch):
+    with tempfile.TemporaryDirectory() as locales:
+        os.chmod(locales, 0o755)  # the server runs as another user
+        subprocess.run(["localedef", "-i", "ja_JP", "-f", "UTF-8", f"{locales}/ja_JP.UTF-8"], check=True)
+        monkeypatch.setenv("LOCPATH", locales)
+        with Server("postgres") as server:
+            shop, warehouse = Database(server), Database(server, "warehouse")
+            shop("CREATE DATABASE warehouse; ALTER ROLE braid SET lc_monetary = 'ja_JP.UTF-8'")
+            shop("CREATE TABLE prices (id int PRIMARY KEY, price money); INSERT INTO prices VALUES (1, 1000)")
+            copy_database(cli, shop, stream, warehouse)
+            expect_equal(shop, warehouse, "prices")
+            assert warehouse("SELECT price::numeric FROM prices") == "1000"

@@ -56,6 +56,9 @@ impl Reset {
             _ if self.spec.upsert.is_some() => {
                 "The newest record of each key is written again; older ones change nothing."
             }
+            Some(Destination::Postgres(_)) if self.spec.copy.is_some() => {
+                "Each table keeps its rows until the delivery has passed a whole snapshot of it."
+            }
             Some(Destination::OpenSearch(_)) => {
                 "Documents that the index has stay as they are; missing ones are added."
             }

@@ -6,11 +6,12 @@ use braid_admin::options::{DeliveryOptions, Reset};
 use braid_client::Client;
 use braid_pipeline::Delivery;
 
-use crate::commands::resource::copy;
 use crate::commands::resource::edit::{Settings, with_default_user};
 use crate::commands::resource::secrets::Source;
+use crate::commands::resource::{copy, snapshot};
 use crate::commands::worker;
 use crate::exit::Failure;
+use crate::output::Format;
 
 #[derive(clap::Args)]
 pub struct Flags {
@@ -64,6 +65,10 @@ impl Settings for Flags {
             copy::check_source(spec, client).await?;
         }
         Ok(self.options.resolve(spec, client, is_new).await?)
+    }
+
+    async fn warn_of_start(spec: &Delivery, start_ms: u64, client: &Client, format: Format) {
+        snapshot::warn_if_missed(client, spec, start_ms, format).await;
     }
 
     fn secrets(&self) -> Vec<Source<'_>> {

@@ -37,6 +37,9 @@ pub trait Settings {
         Ok(())
     }
 
+    /// Says what a new resource misses because it begins at `start_ms`.
+    async fn warn_of_start(_spec: &Self::Spec, _start_ms: u64, _client: &Client, _format: Format) {}
+
     fn unset_parser() -> PossibleValuesParser {
         PossibleValuesParser::new(Self::RESETS.iter().map(|(flag, _)| flag))
     }
@@ -96,6 +99,7 @@ pub async fn create<S: Settings>(
     if let Some(uses) = uses(&created).filter(|_| Kind::named(S::Spec::KIND).is_some_and(Kind::reads_stream)) {
         let earlier = if uses.start_ms > 0 { "; earlier records are skipped" } else { "" };
         let start = report::start_text(uses.start_ms);
+        S::warn_of_start(&spec, uses.start_ms, &admin.client, format).await;
         note(format, &format!("It reads stream {} from {start}{earlier} (--from).", created.source));
     }
     admin.conclude(created, "Created", creation.change.no_wait).await

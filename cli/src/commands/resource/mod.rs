@@ -10,6 +10,7 @@ pub mod reset;
 pub mod resolve;
 pub mod secrets;
 mod slot;
+pub mod snapshot;
 pub mod verify;
 
 use std::time::Duration;

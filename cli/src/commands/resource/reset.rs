@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::edit::start_ms;
 use super::report::start_text;
-use super::{Admin, Change};
+use super::{Admin, Change, snapshot, too_new};
 use crate::commands::get::Start;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -49,6 +49,8 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     sentences
         .extend(is_beyond_retention.then(|| format!("The stream keeps only the last {}.", duration_text(retention))));
     let preview = sentences.join(" ");
+    let spec = Delivery::from_bytes(&resource.spec).map_err(too_new)?;
+    snapshot::warn_if_missed(&admin.client, &spec, to_ms, format).await;
     if args.dry_run {
         let counts = json!({ "name": name, "to_ms": to_ms, "repeated": reset.repeated, "skipped": skipped, "beyond_retention": is_beyond_retention });
         return Ok(print_result(format, &preview, counts)?);

@@ -222,14 +222,14 @@ impl Runner {
         let mut shards = FuturesUnordered::new();
         loop {
             tokio::select! {
-                           biased;
-                           () = stopped(&self.stop) => break,
-                           Some(_) = shards.next() => {}
-                           lease = leases.next() => {
-                               let task = task::spawn(shard::run(self.clone(), lease?, replay).in_current_span());
-            shards.push(ShardTask(task).finished());
-                           }
-                       }
+                biased;
+                () = stopped(&self.stop) => break,
+                Some(_) = shards.next() => {}
+                lease = leases.next() => {
+                    let task = task::spawn(shard::run(self.clone(), lease?, replay).in_current_span());
+                    shards.push(ShardTask(task).finished());
+                }
+            }
         }
         while shards.next().await.is_some() {}
         let _ = timeout(RETRY_INTERVAL, leases.leave()).await; // or the leases expire

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use braid_pipeline::{Blocker, Delivery, TableName};
+use braid_pipeline::{Blocker, Delivery};
 use braid_runner::runner::Companion;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -90,10 +90,8 @@ impl CopyMaintenance {
             )));
         }
         // Nobody can reload a table that the source no longer reads.
-        let selection = self.worker.peers.source(source).map(|source| source.selection());
-        let is_read = |name: &str| {
-            selection.as_ref().is_none_or(|selection| TableName::parse(name).is_ok_and(|name| selection.has(&name)))
-        };
+        let tracked = self.worker.peers.tracked_tables(source);
+        let is_read = |name: &str| tracked.as_ref().is_none_or(|tracked| tracked.contains(name));
         let stopped = states.iter().filter_map(|(name, state)| Some((name, state.reason()?)));
         let stopped = Vec::from_iter(stopped.filter(|(name, _)| is_read(name)));
         let named = &stopped[..stopped.len().min(TABLES_NAMED_MAX)];

@@ -67,6 +67,7 @@ pub async fn begin(capture: &mut Capture<'_>, Point { session, lsn, catalog }: P
         if let Err(Stall(error)) = compared.await {
             result.error = one_line(&error, TEXT_BYTES_MAX);
         }
+        shorten(&mut result);
         result
     });
     Ok(())
@@ -144,13 +145,24 @@ async fn compare_all(
 fn add_table(result: &mut Verification, differences: Vec<Difference>) {
     result.tables += 1;
     result.differing_tables += u32::from(!differences.is_empty());
-    for difference in differences {
-        if result.differences.len() < DIFFERENCES_MAX && result.encoded_len() < RESULT_BYTES_MAX {
-            result.differences.push(difference);
-        } else {
+    result.has_more |= differences.len() > DIFFERENCES_MAX;
+    result.differences.extend(differences.into_iter().take(DIFFERENCES_MAX));
+}
+
+/// Takes from the tables with the most differences, so that one table's keys don't hide another table.
+fn shorten(result: &mut Verification) {
+    let all = std::mem::take(&mut result.differences);
+    let tables = all.chunk_by(|left, right| left.table == right.table);
+    let mut ranked = Vec::from_iter(tables.flat_map(|table| table.iter().enumerate()));
+    ranked.sort_by_key(|(rank, _)| *rank);
+    for (_, difference) in ranked {
+        if result.differences.len() == DIFFERENCES_MAX || result.encoded_len() >= RESULT_BYTES_MAX {
             result.has_more = true;
+            break;
         }
+        result.differences.push(difference.clone());
     }
+    result.differences.sort_by(|left, right| left.table.cmp(&right.table));
 }
 
 fn whole_table(table: &str, reason: &str) -> Difference {
@@ -160,5 +172,20 @@ fn whole_table(table: &str, reason: &str) -> Difference {
 impl Reader {
     async fn new(mut session: Connection, watcher: Connection) -> Result<Reader, Stall> {
         Ok(Reader { pid: reading::backend_pid(&mut session).await?, session, watcher })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_with_many_differences_hides_no_other() {
+        let mut result = Verification::default();
+        add_table(&mut result, vec![whole_table("a", "many"); 5_000]);
+        add_table(&mut result, vec![whole_table("b", "one")]);
+        shorten(&mut result);
+        assert_eq!((result.differences.len(), result.has_more), (DIFFERENCES_MAX, true));
+        assert_eq!(result.differences.last(), Some(&whole_table("b", "one")));
     }
 }

@@ -200,12 +200,13 @@ fn note<'a>(state: &mut TableState, events: &'a [Event]) -> Option<&'a Event> {
     let mut described = None;
     for event in events {
         let version = &event.table;
-        if version.generation < state.generation {
+        if version.phase == Phase::Dropped {
+            // It has no generation if the table had replaced another, and went before its snapshot.
+            state.is_dropped |= event.number > state.generation;
+        } else if version.generation < state.generation {
             if event.number > state.number.max(state.generation) {
                 state.problem.get_or_insert_with(|| OUTDATED.into());
             }
-        } else if version.phase == Phase::Dropped {
-            state.is_dropped = true;
         } else if version.layout.columns.is_empty() {
             state.problem.get_or_insert_with(|| UNIDENTIFIED.into());
         } else {
