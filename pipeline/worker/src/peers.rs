@@ -25,6 +25,10 @@ impl Peers {
             .collect()
     }
 
+    pub fn has_source(&self, name: &str) -> bool {
+        self.find(Source::KIND, name).is_some()
+    }
+
     /// The names of the tables that a source reads now. `None` if it is gone, or does not track them.
     pub fn tracked_tables(&self, source: &str) -> Option<BTreeSet<String>> {
         let base = SourceState::decode(&self.find(Source::KIND, source)?.resource.state).ok()?.base?;

@@ -42,9 +42,9 @@ class Database:
         return [tool("postgres") / "psql", "-XAtq", "--set=ON_ERROR_STOP=1", self.url]
 
     @contextlib.contextmanager
-    def open_transaction(self):
+    def open_transaction(self, statements=""):
         with subprocess.Popen(self.psql(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
-            print("BEGIN; SELECT txid_current();", file=psql.stdin, flush=True)
+            print(f"BEGIN; {statements}; SELECT txid_current();", file=psql.stdin, flush=True)
             assert psql.stdout.readline()
             yield
 

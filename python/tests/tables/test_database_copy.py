@@ -106,6 +106,7 @@ def test_a_copy_that_begins_after_the_snapshot_asks_for_a_new_one(cluster, cli, 
     cli("delivery", "create", "late", "--copy-of=shop", *flags)
     shop("UPDATE users SET name = 'Cy' WHERE id = 1")
     expect_waiting(cli, "delivery", "late", "has not got its snapshot")
+    expect_waiting(cli, "delivery", "late", "`braid source resolve shop --reload`")
     code, said = run(cluster, "doctor")
     assert code != 0 and "braid source resolve shop --reload" in said
     cli("source", "resolve", "shop", "--reload")
@@ -133,6 +134,7 @@ def test_a_source_that_is_created_again_removes_the_rows_that_were_deleted_meanw
     copy_database(cli, shop, stream, warehouse)
     expect_equal(shop, warehouse, "users", "lines")
     cli("source", "delete", "shop", "--yes")
+    expect_waiting(cli, "delivery", "shop-copy", "source shop does not exist")
     shop("DELETE FROM users WHERE id = 1; ALTER TABLE lines ADD note text DEFAULT 'new'")
     copy_database(cli, shop, stream, warehouse)
     expect_equal(shop, warehouse, "users", "lines")
@@ -140,7 +142,7 @@ def test_a_source_that_is_created_again_removes_the_rows_that_were_deleted_meanw
 
 def test_a_dumped_schema_is_taken_over_and_its_triggers_stay_silent(cli, stream, shop, warehouse):
     schema = """CREATE TABLE users (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text NOT NULL);
-        CREATE TABLE orders (id int PRIMARY KEY, buyer int REFERENCES users);"""
+        CREATE TABLE orders (id int PRIMARY KEY, buyer int REFERENCES users, nth int GENERATED ALWAYS AS IDENTITY);"""
     shop(f"{schema} INSERT INTO users (name) VALUES ('Ann'); INSERT INTO orders VALUES (1, 1)")
     warehouse(f"""{schema} CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql
         AS $$ BEGIN NEW.name = 'stamped'; RETURN NEW; END $$;
@@ -151,13 +153,21 @@ def test_a_dumped_schema_is_taken_over_and_its_triggers_stay_silent(cli, stream,
     expect_equal(shop, warehouse, "users")
 
 
-def test_a_table_with_other_peoples_rows_is_left_alone(cli, stream, shop, warehouse):
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [
+        ("INSERT INTO users VALUES (9, 'mine')", "the destination has this table already, with rows"),
+        ("CREATE TABLE admins () INHERITS (users)", "it has a parent or a child by INHERITS"),
+    ],
+)
+def test_a_table_that_has_other_rows_is_left_alone(cli, stream, shop, warehouse, statement, reason):
     shop(SHOP)
-    warehouse("CREATE TABLE users (id int PRIMARY KEY, name text); INSERT INTO users VALUES (9, 'mine')")
+    warehouse(f"CREATE TABLE users (id int PRIMARY KEY, name text); {statement}")
+    before = warehouse.rows("users")
     copy_database(cli, shop, stream, warehouse)
-    expect_waiting(cli, "delivery", "shop-copy", "public.users: the destination has this table already, with rows")
+    expect_waiting(cli, "delivery", "shop-copy", f"public.users: {reason}")
     expect_equal(shop, warehouse, "lines")
-    assert warehouse.rows("users") == ["(9,mine)"]
+    assert warehouse.rows("users") == before
 
 
 @pytest.mark.parametrize(
@@ -201,9 +211,11 @@ def test_verify_names_the_keys_that_differ_under_writes(cluster, cli, stream, sh
     assert said.count("public.") == 3
     code, said = run(cluster, "doctor")
     assert code != 0 and "The copy of source shop differs in 2 tables" in said
-    cli("source", "resolve", "shop", "--reload", "--table=users", "--table=lines")
-    assert cli("source", "verify", "shop")[0]["equal"]
+    cli("source", "resolve", "shop", "--reload", "--table=users")
+    assert "differs in 1 table" in run(cluster, "doctor")[1]
+    cli("source", "resolve", "shop", "--reload", "--table=lines")
     assert "shop" not in run(cluster, "doctor")[1]
+    assert cli("source", "verify", "shop")[0]["equal"]
 
 
 @pytest.mark.slow

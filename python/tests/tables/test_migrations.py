@@ -89,16 +89,21 @@ def test_another_change_stops_only_its_table_and_names_the_fix(
     [
         "ALTER TYPE mood RENAME VALUE 'glad' TO 'happy'",
         "ALTER TABLE days DETACH PARTITION first",
-        "CREATE TABLE third (LIKE days); INSERT INTO third VALUES (3, 'glad'); ALTER TABLE days ATTACH PARTITION third DEFAULT",
+        "CREATE TABLE third (LIKE days); INSERT INTO third VALUES (3); ALTER TABLE days ATTACH PARTITION third DEFAULT",
+        """BEGIN; ALTER TABLE days DETACH PARTITION first; DELETE FROM first;
+            ALTER TABLE days ATTACH PARTITION first FOR VALUES IN (1); COMMIT""",
+        "BEGIN; CREATE TABLE third PARTITION OF days DEFAULT; INSERT INTO days VALUES (3); DROP TABLE third; COMMIT",
+        "ALTER TYPE point2 ADD ATTRIBUTE z int",
     ],
-    ids=["enum", "detach", "attach"],
+    ids=["enum", "detach", "attach", "attach again", "come and gone", "composite"],
 )
 def test_rows_that_change_outside_of_the_wal_are_reported(cli, stream, shop, warehouse, change):
-    shop("""CREATE TYPE mood AS ENUM ('glad'); CREATE TABLE days (id int PRIMARY KEY, mood mood) PARTITION BY LIST (id);
-        CREATE TABLE first PARTITION OF days FOR VALUES IN (1); INSERT INTO days VALUES (1, 'glad')""")
+    shop("""CREATE TYPE mood AS ENUM ('glad'); CREATE DOMAIN moods AS mood[]; CREATE TYPE point2 AS (x int, y int);
+        CREATE TABLE days (id int PRIMARY KEY, mood moods, at point2) PARTITION BY LIST (id);
+        CREATE TABLE first PARTITION OF days FOR VALUES IN (1); INSERT INTO days VALUES (1, '{glad}', '(1,2)')""")
     copy_database(cli, shop, stream, warehouse)
     expect_equal(shop, warehouse, "days")
-    shop("CREATE TABLE second PARTITION OF days FOR VALUES IN (2); INSERT INTO days VALUES (2, 'glad')")
+    shop("CREATE TABLE second PARTITION OF days FOR VALUES IN (2); INSERT INTO days VALUES (2)")
     assert cli("source", "verify", "shop")[0]["equal"]
     assert cli("source", "describe", "shop")[0]["state"] == "running"
     shop(change)
@@ -116,3 +121,11 @@ def test_a_stopped_table_that_the_source_no_longer_reads_is_no_problem(cli, stre
     expect_waiting(cli, "delivery", "shop-copy", "--table public.users")
     cli("source", "update", "shop", "--exclude-table=users")
     expect(lambda: cli("delivery", "describe", "shop-copy")[0]["state"], "running")
+
+
+def test_a_table_that_was_unlogged_for_a_while_is_reloaded(cli, stream, shop, warehouse):
+    shop(f"{SHOP} CREATE PUBLICATION everything FOR ALL TABLES")
+    copy_database(cli, shop, stream, warehouse, "--publication=everything")
+    expect_equal(shop, warehouse, "users")
+    shop("BEGIN; ALTER TABLE users SET UNLOGGED; INSERT INTO users VALUES (2); ALTER TABLE users SET LOGGED; COMMIT")
+    expect_equal(shop, warehouse, "users")

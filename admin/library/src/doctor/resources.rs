@@ -31,6 +31,8 @@ struct Case {
     backlog: Option<Backlog>,
     expired: u64,
     has_failures: bool,
+    /// If it is a database copy.
+    copied_source: Option<String>,
 }
 
 #[derive(Copy, Clone, Default)]
@@ -95,6 +97,10 @@ impl Case {
             backlog: None,
             expired: 0,
             has_failures: false,
+            copied_source: Delivery::from_bytes(&resource.spec)
+                .ok()
+                .filter(|_| resource.kind == Delivery::KIND)
+                .and_then(|spec| Some(spec.copy?.source)),
         };
         let details = async {
             case.backlog = lag(client, resource).await.ok().map(|lag| Backlog {
@@ -154,6 +160,12 @@ impl Case {
         let mut steps = Vec::from_iter(remedies.map(|(instruction, command)| Step::run(instruction, command)));
         if steps.is_empty() {
             steps.push(step);
+        }
+        if let Some(source) = self.copied_source.as_ref().filter(|_| lost > 0) {
+            steps.insert(
+                0,
+                Step::run("The copy lacks these changes until:", format!("braid source resolve {source} --reload")),
+            );
         }
         steps.extend((!has_stopped_tables).then_some(more_time));
         Some(Finding::new(urgency, format!("{} {cause}.", self.title()), impact, steps))
@@ -228,7 +240,7 @@ mod tests {
         let [behind, left] = [hours_behind, 24.0 - hours_behind].map(|hours| Duration::from_secs_f64(hours * 3_600.0));
         let backlog = Some(Backlog { records: 7, behind, lost_in: Some(left), lost: 0 });
         let [kind, name, stream] = ["delivery", "lake", "clicks"].map(String::from);
-        Case { kind, name, stream, state, backlog, expired: 0, has_failures: false }
+        Case { kind, name, stream, state, backlog, expired: 0, has_failures: false, copied_source: None }
     }
 
     #[test]

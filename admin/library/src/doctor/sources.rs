@@ -1,5 +1,7 @@
 //! Findings about sources. A source that does not read makes its database keep WAL, until the disk is full.
 
+use std::collections::BTreeSet;
+
 use braid_client::{Client, Resource};
 use braid_pipeline::{Source, SourceProgress, Spec};
 use tokio::time::{Instant, timeout_at};
@@ -11,8 +13,7 @@ use crate::text::{bytes_text, counted};
 pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) -> Vec<Finding> {
     let positions = timeout_at(deadline, Positions::in_source(client, resource)).await.ok().and_then(Result::ok);
     let progress = positions.and_then(|positions| positions.source).unwrap_or_default();
-    let findings =
-        [slot(resource, &progress), failures(&resource.name, &progress), differences(&resource.name, &progress)];
+    let findings = [slot(resource, &progress), failures(&resource.name, &progress), differences(resource, &progress)];
     findings.into_iter().flatten().collect()
 }
 
@@ -25,19 +26,26 @@ fn failures(name: &str, progress: &SourceProgress) -> Option<Finding> {
             "They were too large for any stream, or no valid text. Copies lack them.".into(),
             vec![
                 Step::run("See which:", format!("braid source errors {name}")),
-                Step::run("Correct them in the database. Then:", format!("braid source resolve {name} --accept-loss")),
+                Step::run("Correct them in the database. Then:", format!("braid source resolve {name} --reload")),
+                Step::run("Or go on without them:", format!("braid source resolve {name} --accept-loss")),
             ],
         )
     })
 }
 
 /// A reload since the comparison may have removed them.
-fn differences(name: &str, progress: &SourceProgress) -> Option<Finding> {
-    let last = progress.verification.as_ref().filter(|last| last.resolved_version == progress.resolved_version)?;
-    (last.differing_tables > 0).then(|| {
+fn differences(Resource { name, spec, .. }: &Resource, progress: &SourceProgress) -> Option<Finding> {
+    let (spec, last) = (Source::from_bytes(spec).ok()?, progress.verification.as_ref()?);
+    if spec.resolutions.unwrap_or_default().reload_version > last.version {
+        return None;
+    }
+    let named = BTreeSet::from_iter(last.differences.iter().map(|difference| &difference.table));
+    let reloaded = named.iter().filter(|table| spec.reload_version(table) > last.version).count();
+    let left = u64::from(last.differing_tables).saturating_sub(reloaded as u64);
+    (left > 0).then(|| {
         Finding::new(
             Urgency::Soon,
-            format!("The copy of source {name} differs in {}.", counted(last.differing_tables.into(), "table")),
+            format!("The copy of source {name} differs in {}.", counted(left, "table")),
             format!("The last comparison with delivery {} has found that.", last.delivery),
             vec![
                 Step::run("See which keys:", format!("braid source verify {name} --last")),

@@ -113,7 +113,6 @@ fn a_sources_state_keeps_its_bytes() {
         differing_tables: 7,
         differences: vec![Difference { table: "t".into(), key: "k".into(), reason: "r".into() }],
         has_more: true,
-        resolved_version: 10,
     };
     let mut state = SourceState::default();
     state.base = Some(SourceProgress {
@@ -125,9 +124,10 @@ fn a_sources_state_keeps_its_bytes() {
         verification: Some(verification.into()),
         ..SourceProgress::default()
     });
-    let golden = b"{}\0b0B.\n\x01t\x10\x02\x18\x01 \x04*\x19\n\x01\x07\x15\x01\0\0\0\x1d\x02\0\0\0 \x03-\x04\0\0\x005\x05\0\0\0\
+    let golden =
+        b"{}\0b0B.\n\x01t\x10\x02\x18\x01 \x04*\x19\n\x01\x07\x15\x01\0\0\0\x1d\x02\0\0\0 \x03-\x04\0\0\x005\x05\0\0\0\
         2\x01\x06=\x07\0\0\0@\x01\xa0\x01\x01\xa8\x01\x02\xb0\x01\x03\xb8\x01\x04\
-        \xc2\x01\x1f\x08\x01\x12\x01d\x1a\x01e \x04(\x050\x068\x07B\x09\n\x01t\x12\x01k\x1a\x01rH\x01P\x0a";
+        \xc2\x01\x1d\x08\x01\x12\x01d\x1a\x01e \x04(\x050\x068\x07B\x09\n\x01t\x12\x01k\x1a\x01rH\x01";
     assert_eq!(state.encode(1_000).unwrap(), golden);
     assert_eq!(SourceState::decode(golden).unwrap(), state);
 }

@@ -25,7 +25,7 @@ use crate::stall::{Stall, one_line};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A reason to wait has 1,000 bytes.
 const TABLES_NAMED_MAX: usize = 3;
-const REASON_BYTES_MAX: usize = 160;
+const REASON_BYTES_MAX: usize = 190;
 /// A source that has just been created needs some time for its first event.
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -82,6 +82,9 @@ impl CopyMaintenance {
 
     fn trouble(&self, runner: &Runner, states: &BTreeMap<String, TableState>) -> Option<Stall> {
         let source = self.spec.copied_source().unwrap_or_default();
+        if !self.worker.peers.has_source(source) {
+            return Some(Stall(format!("source {source} does not exist, so the copy gets no changes")));
+        }
         if states.is_empty() && runner.resource.updated.elapsed().is_ok_and(|age| age >= FIRST_TABLE_TIMEOUT) {
             let (blocker, command) = (Blocker::StoppedTables, reload_command(source, []));
             return Some(Stall(format!(
@@ -98,11 +101,11 @@ impl CopyMaintenance {
         let reasons = Vec::from_iter(
             named.iter().map(|(name, reason)| format!("{name}: {}", one_line(reason, REASON_BYTES_MAX))),
         );
-        let (more, command) = if stopped.len() > named.len() {
-            (format!("; {} tables in all (see braid.tables)", stopped.len()), reload_command(source, []))
-        } else {
-            (String::new(), reload_command(source, named.iter().map(|(name, _)| (*name).clone())))
-        };
+        let has_more = stopped.len() > named.len();
+        let more =
+            if has_more { format!("; {} tables in all (see braid.tables)", stopped.len()) } else { String::new() };
+        let needs_all = has_more || named.iter().any(|(name, _)| states[*name].has_missed_snapshot());
+        let command = reload_command(source, named.iter().filter(|_| !needs_all).map(|(name, _)| (*name).clone()));
         (!stopped.is_empty())
             .then(|| Stall(format!("{}: {}{more}. Then run `{command}`", Blocker::StoppedTables, reasons.join("; "))))
     }

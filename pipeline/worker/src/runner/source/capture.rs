@@ -18,6 +18,7 @@ use super::catalog::{Publication, Server, Table};
 use super::connection::{Connection, Mode};
 use super::output::Output;
 use super::slot::{Slot, System, VerifyError, lost};
+use super::synchronization::Obstacle;
 use super::tables::{Plan, Planner, Problem, UNBOUND, restart_snapshot};
 use super::transcoder::Transcoder;
 use super::{SourceRunner, changes, synchronization};
@@ -27,6 +28,8 @@ use crate::sinks::postgres::hash;
 use crate::stall::Stall;
 
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(5);
+/// All changes wait that long for a table's lock. Autovacuum gives way after a second.
+const PUBLISH_TIMEOUT: &str = "1500ms";
 
 pub struct Capture<'a> {
     pub runner: &'a SourceRunner<'a>,
@@ -41,10 +44,14 @@ pub struct Capture<'a> {
     pub is_due: bool,
     /// Why the last synchronization point did not do all its work, and when to try again.
     pub postponed: Option<(Stall, Instant)>,
+    /// Set while open transactions keep a synchronization point from being created.
+    pub obstacle: Option<Obstacle>,
     /// At most one, which runs beside the changes.
     pub comparisons: JoinSet<Verification>,
     /// The tables that the spec names, or that the checkpoint or the publication has.
     catalog: Vec<Table>,
+    /// One that could not enter or leave the publication. The next inspection leads to another attempt.
+    locked_table: Option<TableName>,
     replaces_rows: bool,
     inspected: Instant,
     succeeded: &'a mut (dyn FnMut() + Send),
@@ -71,8 +78,10 @@ impl<'a> Capture<'a> {
             problems: Vec::new(),
             is_due: false,
             postponed: None,
+            obstacle: None,
             comparisons: JoinSet::new(),
             catalog: Vec::new(),
+            locked_table: None,
             replaces_rows: false,
             inspected: Instant::now(),
             succeeded,
@@ -263,20 +272,27 @@ impl<'a> Capture<'a> {
             front.resolved_failures = front.counts.unwrap_or_default().failed;
         }
         front.resolved_version = self.runner.newest_resolution();
+        // A copy that needed this reload may not even know of other tables.
+        front.announced_ms = 0;
     }
 
     fn plan(&self) -> Plan {
-        let SourceRunner { spec, selection, .. } = self.runner;
+        let SourceRunner { spec, selection, exclusions, .. } = self.runner;
         let (server, catalog, known) = (&self.server, &self.catalog[..], &self.output.front.tables[..]);
-        Planner { spec, selection, server, catalog, known, replaces_rows: self.replaces_rows }.plan()
+        Planner { spec, selection, exclusions, server, catalog, known, replaces_rows: self.replaces_rows }.plan()
     }
 
     /// Gives the worker's own publication, and then the checkpoint, the spec's tables. Only between two transactions.
     async fn update_tables(&mut self) -> Result<(), Stall> {
         self.read_catalog().await?;
         let statements = self.publication_changes(&self.plan());
-        for statement in &statements {
-            self.sql.query(statement).await?;
+        self.locked_table = None;
+        for (table, statement) in &statements {
+            match self.sql.try_query(&format!("SET LOCAL lock_timeout = '{PUBLISH_TIMEOUT}'; {statement}")).await? {
+                Ok(_) => {}
+                Err(refusal) if refusal.is_lock_timeout() => self.locked_table = Some(table.clone()),
+                Err(refusal) => return Err(refusal.stall),
+            }
         }
         if !statements.is_empty() {
             self.read_catalog().await?;
@@ -286,7 +302,7 @@ impl<'a> Capture<'a> {
     }
 
     /// The database refuses the updates of a published table that has lost its replica identity, so that one leaves too.
-    fn publication_changes(&self, plan: &Plan) -> Vec<String> {
+    fn publication_changes(&self, plan: &Plan) -> Vec<(TableName, String)> {
         let mut statements = Vec::new();
         if !self.runner.spec.publication.is_empty() {
             return statements;
@@ -295,10 +311,10 @@ impl<'a> Capture<'a> {
             let alter = |verb| format!("ALTER PUBLICATION {} {verb} TABLE {}", self.runner.slot, table.without_heirs());
             let is_read = plan.entries.iter().any(|entry| entry.oid == table.oid) && table.has_replica_identity();
             if table.membership_oid != 0 && !is_read {
-                statements.push(alter("DROP"));
+                statements.push((table.name(), alter("DROP")));
             }
             if plan.unpublished.contains(&table.oid) {
-                statements.push(alter("ADD"));
+                statements.push((table.name(), alter("ADD")));
             }
         }
         statements
@@ -358,6 +374,7 @@ impl<'a> Capture<'a> {
         if !others.is_empty() && self.runner.selection.has_wildcard() {
             texts.push("the other tables go on; to leave one out, update the source with --exclude-table".into());
         }
+        texts.extend(self.locked_table.iter().map(|table| format!("{table} is locked, so it can't be published yet")));
         if self.output.front.tables.is_empty() && texts.is_empty() {
             texts.push(format!("no table matches {}", self.runner.spec.tables.join(" or ")));
         }

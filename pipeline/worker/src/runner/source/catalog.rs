@@ -33,6 +33,7 @@ const COPY_TYPE: &str = r#"CASE
 /// `wanted` is the publication's name.
 ///
 /// A table that is created as a partition gets its row type and its parent in one transaction, and has its first file.
+/// The query must lock no table. So it avoids `pg_partition_tree`, and where it can, `pg_publication_tables`.
 const TABLES: &str = r#"
     SELECT c.oid::bigint, nspname AS schema, relname AS table, format('%I.%I', nspname, relname) AS sql_name,
         relkind = 'p' AS is_partitioned, relreplident = 'd' AS has_default_identity, relnatts AS attribute_count,
@@ -41,15 +42,16 @@ const TABLES: &str = r#"
             AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')) AS is_ordinary,
         pg_has_role(relowner, 'USAGE') AS is_owned, row_security_active(c.oid) AS hides_rows,
         has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE') AS may_select,
-        members.*,
+        members.*, identity.key, coalesce(publication.puballtables, false) AS publishes_all,
+        EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate) AS has_primary_key,
+        (SELECT min(oid::regclass::text) FROM pg_class AS leaf
+            WHERE oid = ANY (tree.oids) AND relkind = 'r' AND relreplident <> 'f'
+                AND (relreplident = 'n' OR oid <> c.oid AND NOT identity.key <@ IDENTITY_OF_LEAF)
+        ) AS without_identity,
         (SELECT min(oid::regclass::text) FROM pg_class JOIN pg_attribute ON attrelid = oid
             WHERE relreplident = 'f' AND relkind = 'r' AND NOT attisdropped AND attgenerated::text NOT IN ('', published.generated)
                 AND oid = ANY (tree.oids)
         ) AS with_generated_identity,
-        ARRAY(SELECT attname FROM pg_index, unnest(indkey) WITH ORDINALITY AS part (number, nth), pg_attribute
-            WHERE indrelid = c.oid AND attrelid = c.oid AND attnum = number AND nth <= indnkeyatts AND indimmediate
-                AND CASE c.relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
-            ORDER BY nth) AS key,
         ARRAY(SELECT json_build_object('number', attnum, 'name', attname, 'type_oid', atttypid::bigint, 'type_name', COPY_TYPE,
                 'default', (SELECT left(array_to_string(attmissingval, ''), DEFAULT_BYTES_MAX + 1) FROM pg_attribute
                     WHERE attrelid = ANY (tree.oids) AND attname = a.attname AND atthasmissing LIMIT 1))
@@ -59,29 +61,48 @@ const TABLES: &str = r#"
         (SELECT coalesce(string_agg(xmin::text, ' ' ORDER BY attnum), '') FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0)
             AS attribute_versions,
         ARRAY(SELECT to_json(part) FROM (
-            SELECT oid::bigint, 0 AS "column", '' AS label, relfilenode::bigint AS file, relfilenode <> oid
-                    OR NOT EXISTS (SELECT FROM pg_inherits AS i, pg_type AS t
-                        WHERE inhrelid = pg_class.oid AND t.oid = reltype AND t.xmin = i.xmin) AS brings_rows
-                FROM pg_class WHERE oid = ANY (tree.oids) AND relkind = 'r'
-            UNION ALL SELECT pg_enum.oid::bigint, attnum, enumlabel, 0, false
-                FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
-                    JOIN pg_enum ON enumtypid IN (atttypid, typelem, typbasetype)
-                WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND atttypid > 10000
+            SELECT oid::bigint, 0 AS "column", coalesce(i.xmin::text, '') AS label, relfilenode::bigint AS file,
+                    relfilenode <> oid OR NOT EXISTS (SELECT FROM pg_type AS t WHERE t.oid = reltype AND t.xmin = i.xmin) AS brings_rows
+                FROM pg_class LEFT JOIN pg_inherits AS i ON inhrelid = oid AND relispartition
+                WHERE oid = ANY (tree.oids) AND relkind = 'r'
+            UNION ALL (TYPE_PARTS)
             ORDER BY 1, 2) AS part) AS parts,
         coalesce(member.oid::bigint, 0) AS membership_oid,
-        (nspname, relname) IN (SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = (TABLE wanted))
-            AND coalesce(to_json(member) ->> 'prqual', to_json(member) ->> 'prattrs') IS NULL AS is_published
+        CASE WHEN coalesce(to_json(member) ->> 'prqual', to_json(member) ->> 'prattrs') IS NOT NULL THEN false
+            WHEN NOT relispartition AND (member.oid IS NOT NULL OR publication.puballtables) THEN relkind = 'r' OR publication.pubviaroot
+            ELSE (nspname, relname) IN (SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = (TABLE wanted))
+        END AS is_published
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
-        CROSS JOIN LATERAL (SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)) AS oids OFFSET 0) AS tree
+        CROSS JOIN LATERAL (WITH RECURSIVE found (oid) AS (
+                SELECT c.oid UNION ALL SELECT inhrelid FROM found JOIN pg_inherits ON inhparent = found.oid WHERE c.relkind = 'p')
+            SELECT array_agg(oid) AS oids FROM found) AS tree
+        CROSS JOIN LATERAL (SELECT IDENTITY_OF_ROOT AS key OFFSET 0) AS identity
         CROSS JOIN LATERAL (
-            SELECT min(oid::regclass::text) FILTER (WHERE relreplident = 'n' AND relkind = 'r') AS without_identity,
-                min(oid::regclass::text) FILTER (WHERE relkind NOT IN ('r', 'p') OR relpersistence <> 'p') AS unlogged,
+            SELECT min(oid::regclass::text) FILTER (WHERE relkind NOT IN ('r', 'p') OR relpersistence <> 'p') AS unlogged,
                 bool_and(relreplident = 'f' OR relkind <> 'r') AS has_only_full_identities
             FROM pg_class WHERE oid = ANY (tree.oids)) AS members
-        CROSS JOIN (SELECT coalesce(min(to_json(p) ->> 'pubgencols'), '') AS generated
-            FROM pg_publication AS p WHERE pubname = (TABLE wanted)) AS published
-        LEFT JOIN pg_publication_rel AS member
-            ON prrelid = c.oid AND prpubid = (SELECT oid FROM pg_publication WHERE pubname = (TABLE wanted))"#;
+        LEFT JOIN pg_publication AS publication ON pubname = (TABLE wanted)
+        CROSS JOIN LATERAL (SELECT coalesce(to_json(publication) ->> 'pubgencols', '') AS generated) AS published
+        LEFT JOIN pg_publication_rel AS member ON prrelid = c.oid AND prpubid = publication.oid"#;
+
+/// The names of the columns that identify a row of `CLASS`, which is a row of `pg_class`.
+const IDENTITY: &str =
+    "ARRAY(SELECT attname FROM pg_index, unnest(indkey) WITH ORDINALITY AS part (number, nth), pg_attribute
+    WHERE indrelid = CLASS.oid AND attrelid = CLASS.oid AND attnum = number AND nth <= indnkeyatts AND indimmediate
+        AND CASE CLASS.relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
+    ORDER BY nth)";
+
+/// The enums' labels and the composite types that the columns of `c` have, at any depth.
+const TYPE_PARTS: &str = "
+    WITH RECURSIVE used (number, type) AS (
+        SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND atttypid > 10000
+        UNION SELECT number, inside FROM used JOIN pg_type ON pg_type.oid = type,
+            unnest(typelem || (typbasetype || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0))) AS inside
+            WHERE inside > 10000)
+    SELECT pg_enum.oid::bigint, number, enumlabel::text, 0, false FROM used JOIN pg_enum ON enumtypid = type
+    UNION ALL SELECT typrelid::bigint, number,
+            ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0 ORDER BY attnum)::text, 0, false
+        FROM used JOIN pg_type ON pg_type.oid = type WHERE typrelid <> 0";
 
 #[derive(Deserialize)]
 pub struct Server {
@@ -111,7 +132,10 @@ pub struct Table {
     is_owned: bool,
     hides_rows: bool,
     may_select: bool,
-    /// The table or partition whose replica identity is NOTHING.
+    has_primary_key: bool,
+    /// The publication is `FOR ALL TABLES`.
+    publishes_all: bool,
+    /// The table or partition whose replica identity is NOTHING, or lacks a column of the key.
     without_identity: Option<String>,
     /// The one whose replica identity is FULL, with a generated column that the publication omits.
     with_generated_identity: Option<String>,
@@ -140,12 +164,14 @@ pub struct Attribute {
     pub default: Option<String>,
 }
 
-/// What a table's rows depend on, beside its columns: a file of the table or of a partition, or a label of an enum.
+/// What a table's rows depend on, beside its columns: a file of the table or of a partition, a label of an enum, or a
+/// composite type.
 #[derive(Clone, Deserialize)]
 pub struct Part {
     pub oid: u32,
-    /// The number of a label's column.
+    /// The number of a type's column.
     pub column: u32,
+    /// Changes whenever the part changes rows. For a partition, it is the transaction that has attached it.
     pub label: String,
     pub file: u32,
     /// A partition may have had rows when it was attached.
@@ -210,8 +236,12 @@ impl Table {
     }
 
     async fn select(connection: &mut Connection, publication: &str, filter: &str) -> Result<Vec<Table>, Stall> {
-        let tables =
-            TABLES.replace("COPY_TYPE", COPY_TYPE).replace("DEFAULT_BYTES_MAX", &DEFAULT_BYTES_MAX.to_string());
+        let tables = TABLES
+            .replace("COPY_TYPE", COPY_TYPE)
+            .replace("TYPE_PARTS", TYPE_PARTS)
+            .replace("IDENTITY_OF_ROOT", &IDENTITY.replace("CLASS", "c"))
+            .replace("IDENTITY_OF_LEAF", &IDENTITY.replace("CLASS", "leaf"))
+            .replace("DEFAULT_BYTES_MAX", &DEFAULT_BYTES_MAX.to_string());
         let wanted = escape_literal(publication);
         connection
             .select(&format!("WITH wanted AS (SELECT {wanted}::name) {tables} WHERE {filter} ORDER BY 2, 3"))
@@ -285,19 +315,18 @@ impl Table {
             !self.key.is_empty() && self.columns().iter().filter(|column| column.is_key).count() == self.key.len();
         let part = self.without_identity.as_deref().unwrap_or_default();
         let full = self.with_generated_identity.as_deref().unwrap_or_default();
-        let alter = format!("ALTER PUBLICATION {}", escape_identifier(publication));
-        let via_root =
-            if self.is_partitioned { format!("; {alter} SET (publish_via_partition_root)") } else { String::new() };
+        let key_fix = if self.has_primary_key { "REPLICA IDENTITY DEFAULT" } else { "ADD PRIMARY KEY (…)" };
+        let part_fix = if self.is_partitioned { "FULL" } else { "DEFAULT" };
         found([
             (
                 !has_key,
                 format!(
-                    "{name} needs a primary key, not deferrable or computed, as its replica identity: `ALTER TABLE {name} ADD PRIMARY KEY (…)`"
+                    "{name} needs a primary key, not deferrable or computed, as its replica identity: `ALTER TABLE {name} {key_fix}`"
                 ),
             ),
             (
                 !part.is_empty(),
-                format!("{part} has no replica identity: `ALTER TABLE {part} REPLICA IDENTITY DEFAULT`"),
+                format!("{part} has no replica identity: `ALTER TABLE {part} REPLICA IDENTITY {part_fix}`"),
             ),
             (
                 !full.is_empty() && *version >= STRICT_IDENTITY_VERSION,
@@ -321,10 +350,19 @@ impl Table {
             (
                 !self.is_published && !publication.is_empty(),
                 format!(
-                    "the publication must have all rows and columns of {name}: `{alter} ADD TABLE {name}{via_root}`"
+                    "the publication must have all rows and columns of {name}: {}",
+                    self.publication_fix(publication)
                 ),
             ),
         ])
+    }
+
+    fn publication_fix(&self, publication: &str) -> String {
+        let alter = format!("ALTER PUBLICATION {}", escape_identifier(publication));
+        let add = (!self.publishes_all).then(|| format!("{alter} ADD TABLE {}", self.sql_name));
+        let via_root = self.is_partitioned.then(|| format!("{alter} SET (publish_via_partition_root)"));
+        let then = if self.is_partitioned { ", and if that changes the option, reload the source" } else { "" };
+        format!("`{}`{then}", Vec::from_iter(add.into_iter().chain(via_root)).join("; "))
     }
 }
 

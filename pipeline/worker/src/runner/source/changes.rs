@@ -34,6 +34,8 @@ struct Follower<'a, 'c> {
     capture: &'a mut Capture<'c>,
     /// By oid. Only the spec's tables.
     relations: BTreeMap<u32, Described>,
+    /// The table that the previous message has described, if it did.
+    just_described: Option<u32>,
     transaction: Option<Transaction>,
     /// Other sessions are known to see the transaction.
     is_visible: bool,
@@ -74,6 +76,7 @@ async fn follow_connection(capture: &mut Capture<'_>, until: u64) -> Result<(), 
     let mut follower = Follower {
         capture,
         relations: BTreeMap::new(),
+        just_described: None,
         transaction: None,
         is_visible: false,
         current: BTreeMap::new(),
@@ -161,6 +164,9 @@ async fn start_command(capture: &mut Capture<'_>, replication: &mut Connection, 
 impl Follower<'_, '_> {
     async fn handle(&mut self, message: Message<'_>, until: u64) -> Result<(), Stall> {
         let front = &mut self.capture.output.front;
+        if matches!(message, Message::Change(_) | Message::Truncate { .. }) {
+            self.just_described = None;
+        }
         match message {
             Message::Keepalive(lsn) if self.transaction.is_none() => front.lsn = front.lsn.max(lsn),
             Message::Keepalive(_) | Message::Other => {}
@@ -181,12 +187,24 @@ impl Follower<'_, '_> {
                 let (oid, xid) = (message.oid, self.transaction.ok_or(Malformed)?.xid);
                 self.relations.remove(&oid);
                 let described = Box::pin(relation::describe(self.capture, message, xid)).await?;
+                if let Some(root) = self.just_described.replace(oid).filter(|_| described.is_none()) {
+                    self.check_partition(root, oid);
+                }
                 self.relations.extend(described.map(|described| (oid, described)));
             }
             Message::Change(change) => self.change(change).await?,
             Message::Truncate { lsn, oids } => oids.into_iter().try_for_each(|oid| self.truncate(lsn, oid))?,
         }
         Ok(())
+    }
+
+    /// The description of a partition follows that of its table. One that has come and gone leaves no other trace.
+    fn check_partition(&mut self, root: u32, partition: u32) {
+        let Some(Described { index, partitions: Some(partitions), .. }) = self.relations.get(&root) else { return };
+        let entry = &mut self.capture.output.front.tables[*index];
+        if let Some(tracked) = &mut entry.tracked {
+            tracked.lacks_changes |= !partitions.contains(&partition) && !entry.needs_truncation;
+        }
     }
 
     /// The new generation is the event's number, so every attempt gives the later events the same one.

@@ -84,6 +84,10 @@ impl Refusal {
     pub fn is_about_data(&self) -> bool {
         self.code.starts_with("22")
     }
+
+    pub fn is_lock_timeout(&self) -> bool {
+        self.code == "55P03"
+    }
 }
 
 impl Connection {

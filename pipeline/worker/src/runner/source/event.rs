@@ -17,6 +17,9 @@ use super::catalog::Table;
 use super::pgoutput::{Cell, Column};
 use super::value::Encoding;
 
+/// A real value with the text of [`UNCHANGED`]. Braid's readers compare the JSON, so its escape tells the two apart.
+const LIKE_UNCHANGED: &str = r#""\u005f_debezium_unavailable_value""#;
+
 /// The columns of one table at one time.
 pub struct Relation {
     name: String,
@@ -207,6 +210,9 @@ impl Relation {
             match cell {
                 Cell::Null => json.extend_from_slice(b"null"),
                 Cell::Unchanged | Cell::Undecodable => json.extend_from_slice(UNCHANGED.as_bytes()),
+                Cell::Text(text) if *text == UNCHANGED.trim_matches('"').as_bytes() => {
+                    json.extend_from_slice(LIKE_UNCHANGED.as_bytes());
+                }
                 Cell::Text(text) => encoding.write(text, json),
             }
         }

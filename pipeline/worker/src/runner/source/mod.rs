@@ -3,7 +3,7 @@
 //! | | |
 //! |---|---|
 //! | `capture` | the order of the steps, and the periodic checks |
-//! | `tables`, `shape` | which tables to read; what a migration has done to one |
+//! | `tables`, `exclusions`, `shape` | which tables and columns to read; what a migration has done to them |
 //! | `changes`, `relation` | read the replication stream |
 //! | `synchronization`, `snapshot`, `reading` | read the catalog and the rows at one position of it |
 //! | `verify`, `comparison` | compare the database with a copy |
@@ -20,6 +20,7 @@ mod checkpoint;
 mod comparison;
 mod connection;
 mod event;
+mod exclusions;
 mod feedback;
 mod output;
 mod pgoutput;
@@ -43,6 +44,7 @@ use tokio::time::sleep;
 
 use self::capture::Capture;
 use self::connection::{Connection, Mode};
+use self::exclusions::Exclusions;
 use super::election::{Candidate, End, Job};
 use super::health::Part;
 use super::pipeline::decode;
@@ -55,6 +57,7 @@ struct SourceRunner<'a> {
     candidate: &'a Candidate,
     spec: Source,
     selection: Selection,
+    exclusions: Exclusions,
     config: Config,
     slot: String,
 }
@@ -72,9 +75,15 @@ impl<'a> SourceRunner<'a> {
     async fn open(candidate: &'a Candidate) -> Result<SourceRunner<'a>, Stall> {
         let spec: Source = decode(&candidate.resource.spec)?;
         let config = Config::new(&candidate.context.worker, &spec.url, &candidate.context.secrets)?;
-        let selection = spec.selection();
-        let runner =
-            SourceRunner { candidate, spec, selection, config, slot: Source::slot_name(&candidate.resource.uid) };
+        let (selection, exclusions) = (spec.selection(), Exclusions::new(&spec));
+        let runner = SourceRunner {
+            candidate,
+            spec,
+            selection,
+            exclusions,
+            config,
+            slot: Source::slot_name(&candidate.resource.uid),
+        };
         runner.connect(Mode::Sql).await.map(|_| runner)
     }
 

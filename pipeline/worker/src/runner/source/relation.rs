@@ -27,6 +27,8 @@ pub struct Described {
     pub is_included: Vec<bool>,
     /// A partition without `REPLICA IDENTITY FULL` sends only its key, and nulls for the other columns.
     pub has_whole_old_rows: bool,
+    /// The oids of today's partitions, if the table is tracked and partitioned.
+    pub partitions: Option<Vec<u32>>,
 }
 
 /// `None` if the table's changes are left out. `xid` is the transaction whose change follows.
@@ -65,7 +67,9 @@ pub async fn describe(
     let has_whole_old_rows = table.as_ref().is_none_or(|table| table.has_only_full_identities);
     let key = table.as_ref().map(Table::key_ids).unwrap_or_default();
     let relation = Relation::new(capture.runner, &name, &entry, columns, &key);
-    Ok(Some(Described { index, relation, is_included, has_whole_old_rows }))
+    let partitioned = table.filter(|table| table.is_partitioned && entry.tracked.is_some());
+    let partitions = partitioned.map(|table| table.parts.iter().map(|part| part.oid).collect());
+    Ok(Some(Described { index, relation, is_included, has_whole_old_rows, partitions }))
 }
 
 /// A table that has another name than its entry may have been swapped for another table, whose copy its changes would corrupt.
@@ -126,7 +130,10 @@ fn included(
     columns: &[Column],
 ) -> Vec<bool> {
     let names = capture.runner.selection.excluded_columns(name);
-    let Some(tracked) = entry.tracked.as_ref().filter(|_| !names.is_empty()) else { return Vec::new() };
+    let Some(tracked) = entry.tracked.as_ref().filter(|tracked| !names.is_empty() || !tracked.excluded.is_empty())
+    else {
+        return Vec::new();
+    };
     let is_included = |column: &Column| {
         let today = || table?.attributes.iter().find(|attribute| attribute.name == column.name);
         let id = if column.id == 0 { today().map(|attribute| attribute.number) } else { Some(column.id) };

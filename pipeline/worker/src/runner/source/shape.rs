@@ -26,7 +26,7 @@ pub enum Migration {
     Definition,
     /// Values may have changed, as by `ALTER COLUMN … USING` or a volatile default. A new snapshot has them.
     Rewrite,
-    /// A partition has come or gone with its rows, or an enum's label was renamed.
+    /// A partition has come or gone with its rows, or an enum or a composite type has changed its values.
     Parts,
 }
 
@@ -59,8 +59,9 @@ pub fn migration(shape: &TableShape, table: &Table, whole_rows: bool) -> Migrati
         Migration::Rewrite
     } else if has_other_parts {
         Migration::Parts
-    } else if has_other_files && table.is_partitioned {
-        // The truncation of one partition is not published, and looks like VACUUM FULL.
+    } else if has_other_files && (table.is_partitioned || table.membership_oid == 0) {
+        // The truncation of one partition is not published, and looks like VACUUM FULL. So does a time as an unlogged table,
+        // which only a publication that names the table prevents.
         Migration::Rewrite
     } else if is_altered || !new.is_empty() {
         Migration::Definition

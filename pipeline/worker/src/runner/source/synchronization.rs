@@ -12,6 +12,7 @@ use std::time::Duration;
 use braid_env::time::wall_ms;
 use braid_pipeline::{SourceTable, TableName};
 use futures_util::FutureExt;
+use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::capture::Capture;
@@ -25,15 +26,13 @@ use super::tables::{UNBOUND, is_intact, request_snapshot};
 use super::{changes, snapshot, verify};
 use crate::stall::Stall;
 
-/// How long the changes wait while the slot waits for open transactions, and how long they flow before the next attempt.
-struct Patience {
-    wait: Duration,
-    retry: Duration,
-}
-
-const FOR_ROWS: Patience = Patience { wait: Duration::from_secs(30), retry: Duration::from_secs(15) };
-/// Changes carry their own definitions, so announcements can wait.
-const FOR_ANNOUNCEMENTS: Patience = Patience { wait: Duration::from_secs(2), retry: Duration::from_secs(30) };
+/// How long the changes wait while a new slot waits for open transactions. If rows are needed, it doubles up to the limit.
+const SLOT_WAIT: Duration = Duration::from_secs(2);
+const SLOT_WAIT_MAX: Duration = Duration::from_secs(32);
+/// The oldest open transaction that has written, in any database, and its session.
+const OLDEST_TRANSACTION: &str = "
+    SELECT oldest, (SELECT min(pid) FROM pg_stat_activity WHERE backend_xid::text = (oldest % 4294967296)::text) AS pid
+    FROM txid_snapshot_xmin(txid_current_snapshot()) AS oldest";
 /// After a table was locked or altered.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 /// A copy that begins later learns of an idle table by then, or sooner if the stream's retention is short.
@@ -45,6 +44,25 @@ pub struct Point {
     pub lsn: u64,
     /// As the snapshot sees it.
     pub catalog: Vec<Table>,
+}
+
+/// What the last attempt at a point has waited for. While that transaction is open, another attempt would fail too.
+pub struct Obstacle {
+    transaction: Transaction,
+    waited: Duration,
+}
+
+#[derive(PartialEq, Deserialize)]
+struct Transaction {
+    oldest: u64,
+    /// `None` if no session has it open.
+    pid: Option<u32>,
+}
+
+impl Transaction {
+    async fn oldest(sql: &mut Connection) -> Result<Transaction, Stall> {
+        Ok(sql.select(OLDEST_TRANSACTION).await?.pop().ok_or(Malformed)?)
+    }
 }
 
 /// `catalog` is today's.
@@ -94,8 +112,12 @@ fn is_announcement_due(capture: &Capture<'_>) -> bool {
 
 /// `None` if the slot can't be created now.
 async fn create(capture: &mut Capture<'_>) -> Result<Option<Point>, Stall> {
-    let runner = capture.runner;
-    let Patience { wait, retry } = if needs_rows(capture) { FOR_ROWS } else { FOR_ANNOUNCEMENTS };
+    let (runner, before) = (capture.runner, Transaction::oldest(&mut capture.sql).await?);
+    let wait = match &capture.obstacle {
+        Some(obstacle) if obstacle.transaction == before && before.pid.is_some() => return Ok(None),
+        Some(obstacle) if needs_rows(capture) => SLOT_WAIT_MAX.min(obstacle.waited * 2),
+        _ => SLOT_WAIT,
+    };
     let name = format!("{}_snapshot", runner.slot);
     Slot::evict(&mut capture.sql, &name).await?;
     let mut session = runner.connect(Mode::Replication).await?;
@@ -106,10 +128,16 @@ async fn create(capture: &mut Capture<'_>) -> Result<Option<Point>, Stall> {
     let lsn = match session.try_query(&command).await? {
         Ok(rows) => parse_lsn(rows.concat().get(1).ok_or(Malformed)?)?,
         Err(refusal) => {
-            capture.postponed = Some((not_created(refusal.stall), Instant::now() + retry));
+            let transaction = Transaction::oldest(&mut capture.sql).await?;
+            let blocker = transaction.pid.filter(|_| refusal.is_lock_timeout());
+            let session = blocker.map(|pid| format!(" (the oldest has pid {pid})")).unwrap_or_default();
+            let stall = Stall(format!("{}{session}", not_created(refusal.stall)));
+            capture.postponed = Some((stall, Instant::now() + wait));
+            capture.obstacle = blocker.map(|_| Obstacle { transaction, waited: wait });
             return Ok(None);
         }
     };
+    capture.obstacle = None;
     let catalog = Table::read(&mut session, runner.publication(), &runner.selection).await?;
     Ok(Some(Point { session, lsn, catalog }))
 }

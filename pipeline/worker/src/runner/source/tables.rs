@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use braid_pipeline::{Selection, Source, SourceTable, TableName, TrackedTable, limits};
 
 use super::catalog::{Server, Table};
-use super::shape::hash_lines;
+use super::exclusions::Exclusions;
 use crate::sinks::postgres::hash;
 
 /// The `oid` of an entry that is to get the table which has its name now.
@@ -18,6 +18,7 @@ pub const INTERRUPTED: u32 = u32::MAX;
 pub struct Planner<'a> {
     pub spec: &'a Source,
     pub selection: &'a Selection,
+    pub exclusions: &'a Exclusions,
     pub server: &'a Server,
     pub catalog: &'a [Table],
     /// From the checkpoint.
@@ -108,10 +109,11 @@ impl Planner<'_> {
         }
         let intact = known.filter(|known| table.is_some_and(|table| is_intact(known, table)));
         let mut entry = intact.cloned().unwrap_or_else(|| self.new_entry(name));
-        let tracked =
-            entry.tracked.get_or_insert_with(|| TrackedTable { name: name.to_string(), ..Default::default() });
+        let tracked = entry.tracked.get_or_insert_with(|| self.new_tracked(name, table));
         let was_read = tracked.shape.is_some();
-        match table.map(|table| self.exclude_columns(tracked, table)) {
+        let is_unexpected =
+            known.is_none() && !self.known.is_empty() && self.selection.names().all(|named| named != *name);
+        match table.map(|table| self.exclusions.apply(tracked, table, is_unexpected)) {
             Some(Err(problem)) => {
                 plan.report(name, Some(problem));
                 return None;
@@ -122,7 +124,7 @@ impl Planner<'_> {
         if entry.tracked.as_ref().is_some_and(|tracked| tracked.lacks_changes) {
             plan.lose(
                 name,
-                format!("rows of {name} have changed without a trace in the WAL, as with a partition or an enum"),
+                format!("rows of {name} have changed without a trace in the WAL, as with a partition or a type"),
             );
         }
         self.bind(name, entry, table, plan)
@@ -153,6 +155,13 @@ impl Planner<'_> {
         Some(SourceTable { oid: table.oid, membership_oid: table.membership_oid, ..entry })
     }
 
+    /// A table that was renamed keeps its excluded columns.
+    fn new_tracked(&self, name: &TableName, table: Option<&Table>) -> TrackedTable {
+        let former = self.known.iter().find(|entry| table.is_some_and(|table| table.oid == entry.oid));
+        let excluded = former.and_then(|entry| entry.tracked.as_ref()).map(|tracked| tracked.excluded.clone());
+        TrackedTable { name: name.to_string(), excluded: excluded.unwrap_or_default(), ..TrackedTable::default() }
+    }
+
     fn new_entry(&self, name: &TableName) -> SourceTable {
         let needs_snapshot = !self.spec.no_snapshot;
         SourceTable {
@@ -160,31 +169,6 @@ impl Planner<'_> {
             needs_snapshot,
             needs_truncation: needs_snapshot && (self.replaces_rows || self.spec.tracking.is_some()),
             ..SourceTable::default()
-        }
-    }
-
-    /// Returns whether the spec excludes other columns than before. A name that is mistyped must not let the column through.
-    fn exclude_columns(&self, tracked: &mut TrackedTable, table: &Table) -> Result<bool, String> {
-        let (name, excluded) = (table.name(), self.selection.excluded_columns(&table.name()));
-        let exclusions_hash =
-            if excluded.is_empty() { 0 } else { hash_lines(excluded.iter().map(ToString::to_string)) };
-        let has_changed = exclusions_hash != tracked.exclusions_hash;
-        if has_changed {
-            tracked.exclusions_hash = exclusions_hash;
-            tracked.excluded.clear();
-        }
-        for column in excluded {
-            match table.attributes.iter().find(|attribute| attribute.name == column) {
-                Some(attribute) if tracked.excluded.contains(&attribute.number) => {}
-                Some(attribute) => tracked.excluded.push(attribute.number),
-                None if has_changed => return Err(format!("--exclude-column: {name} has no column {column:?}")),
-                None => {}
-            }
-        }
-        let mut attributes = tracked.excluded.iter().filter_map(|number| table.attribute(*number));
-        match attributes.find(|attribute| table.key.contains(&attribute.name)) {
-            Some(key) => Err(format!("--exclude-column: {:?} is in the key of {name}", key.name)),
-            None => Ok(has_changed),
         }
     }
 }

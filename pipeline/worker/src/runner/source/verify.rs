@@ -49,8 +49,7 @@ pub async fn begin(capture: &mut Capture<'_>, Point { session, lsn, catalog }: P
         Err(Stall(format!("delivery {delivery} has not caught up within {} s", CATCH_UP_TIMEOUT.as_secs())))
     });
     let source = Reader::new(session, runner.connect(Mode::Sql).await?).await?;
-    let mut result =
-        Verification { version, delivery, lsn, resolved_version: front.resolved_version, ..Verification::default() };
+    let mut result = Verification { version, delivery, lsn, ..Verification::default() };
     let mut tables = Vec::new();
     for entry in &front.tables {
         let table = capture.name(entry).and_then(|name| find(&catalog, &name));

@@ -32,6 +32,9 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// For logging in and for `BEGIN`, which wait for no lock.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// As in [`BEGIN`].
+pub const LOCK_TIMEOUT: &str = "30s";
+
 /// - Read committed: a position that is read after locking the shard must include the last holder's commit.
 /// - Immediate constraints: at the commit, it is too late to reject a row.
 /// - The idle timeout frees the locks of a frozen worker that has no successor.

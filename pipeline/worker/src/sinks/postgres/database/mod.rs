@@ -24,8 +24,10 @@ mod widening;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use braid_env::time::wall_ms;
 use braid_pipeline::TableName;
 use braid_pipeline::change::Phase;
+use braid_stream::limits::RETENTION_MS_MIN;
 use futures_util::future::join_all;
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
@@ -118,11 +120,13 @@ impl DatabaseCopy {
         Ok(Prepared { filtered: (rows.len() - rejected.len()) as u64 - applied, rejected, transaction: None })
     }
 
-    /// Stops the tables whose generations began before a hole in a shard, which ends at this time.
+    /// Stops the tables whose generations began before a hole in a shard, which ends at this time. No record of a young
+    /// generation can have expired, and its own records may be the first after the hole.
     pub async fn stop_before(&self, session: &Session, arrival_ms: u64) -> Result<(), Stall> {
         self.lock(session).await?;
         let mut states = self.states.load(session, None).await?;
-        states.retain(|_, state| state.generation / 1000 <= arrival_ms);
+        let end_ms = arrival_ms.min(wall_ms() - RETENTION_MS_MIN);
+        states.retain(|_, state| state.generation / 1000 <= end_ms);
         states.values_mut().for_each(|state| _ = state.problem.get_or_insert_with(|| HOLE.into()));
         self.states.store(session, &states).await
     }

@@ -80,6 +80,11 @@ impl TableState {
         }
     }
 
+    /// Whether the cause is in the stream, and so may also concern tables that the copy does not know of.
+    pub fn has_missed_snapshot(&self) -> bool {
+        self.beginning == Beginning::Missed
+    }
+
     /// Whether something is decided once all shards have caught up: that the beginning is missed, or that a reload is complete.
     pub fn awaits_barrier(&self) -> bool {
         let is_reloaded = self.staged.is_some() && self.is_loaded && self.beginning == Beginning::Seen;

@@ -1,0 +1,70 @@
+//! Keeps excluded columns out of the stream through migrations. Pure.
+//!
+//! Invariant: a column that was excluded stays so, under any name, until a user takes exclusions back. In doubt, its table waits.
+
+use braid_pipeline::{ColumnName, Source, TrackedTable};
+
+use super::catalog::Table;
+use super::shape::hash_lines;
+
+/// In the spec's order, in which new ones come last.
+pub struct Exclusions(Vec<ColumnName>);
+
+impl Exclusions {
+    pub fn new(spec: &Source) -> Exclusions {
+        Exclusions(spec.excluded_columns.iter().flat_map(|text| ColumnName::parse(text)).collect())
+    }
+
+    /// Updates the numbers of a table's excluded columns, and returns whether the spec has changed them.
+    /// `is_unexpected`: the table is new, and only a pattern matches it.
+    pub fn apply(&self, tracked: &mut TrackedTable, table: &Table, is_unexpected: bool) -> Result<bool, String> {
+        let name = table.name();
+        let own =
+            Vec::from_iter(self.0.iter().filter(|excluded| excluded.table == name).map(|own| own.column.as_str()));
+        let applied = (0..=own.len()).rev().find(|count| hash(&own[..*count]) == tracked.exclusions_hash);
+        let is_taken_back = applied.is_none() || (self.0.is_empty() && !tracked.excluded.is_empty());
+        if is_taken_back {
+            tracked.excluded.clear();
+        }
+        tracked.exclusions_hash = hash(&own);
+        for (nth, column) in own.iter().enumerate() {
+            match table.attributes.iter().find(|attribute| attribute.name == *column) {
+                Some(attribute) if tracked.excluded.contains(&attribute.number) => {}
+                Some(attribute) => tracked.excluded.push(attribute.number),
+                // A name that is mistyped must not let the column through.
+                None if nth >= applied.unwrap_or(0) => {
+                    return Err(format!("--exclude-column: {name} has no column {column:?}"));
+                }
+                None => {}
+            }
+        }
+        let mut attributes = tracked.excluded.iter().filter_map(|number| table.attribute(*number));
+        if let Some(key) = attributes.find(|attribute| table.key.contains(&attribute.name)) {
+            return Err(format!("--exclude-column: {:?} is in the key of {name}", key.name));
+        }
+        if is_unexpected {
+            self.check_namesakes(tracked, table)?;
+        }
+        Ok(is_taken_back || applied != Some(own.len()))
+    }
+
+    /// A new table may have another one's rows, as a detached partition or a backup does.
+    fn check_namesakes(&self, tracked: &TrackedTable, table: &Table) -> Result<(), String> {
+        let included = table.attributes.iter().filter(|attribute| !tracked.excluded.contains(&attribute.number));
+        for attribute in included {
+            if let Some(excluded) = self.0.iter().find(|excluded| excluded.column == attribute.name) {
+                let namesake = ColumnName { table: table.name(), column: attribute.name.clone() };
+                return Err(format!(
+                    "{namesake} may have the values of the excluded {excluded}: \
+                     update the source with --exclude-column {namesake}, or to send it, with --table {}",
+                    namesake.table
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn hash(names: &[&str]) -> u32 {
+    if names.is_empty() { 0 } else { hash_lines(names.iter().map(ToString::to_string)) }
+}

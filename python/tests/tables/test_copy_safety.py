@@ -1,0 +1,96 @@
+"""A database copy holds up neither database, and lets no excluded column through."""
+
+import json
+import subprocess
+
+import pytest
+from cluster import BOUND_S, wait_for
+from copies import column_types, copy_database, events, expect, expect_equal, expect_waiting
+
+DAYS = """
+    CREATE TABLE days (id int PRIMARY KEY, pin text) PARTITION BY LIST (id); CREATE TABLE rest PARTITION OF days DEFAULT;
+    INSERT INTO days VALUES (1, 'hush'); CREATE TABLE other (id int PRIMARY KEY);
+"""
+USERS = "CREATE TABLE users (id int PRIMARY KEY, pin text, age int); INSERT INTO users VALUES (1, 'hush', 30);"
+
+
+def test_partitions_without_their_parents_identity_are_not_published(cli, stream, shop, warehouse):
+    shop("""CREATE TABLE days (id int NOT NULL, note text) PARTITION BY LIST (id); CREATE UNIQUE INDEX key ON days (id);
+        CREATE TABLE rest PARTITION OF days DEFAULT; ALTER TABLE days REPLICA IDENTITY USING INDEX key;
+        INSERT INTO days VALUES (1, 'a')""")
+    copy_database(cli, shop, stream, warehouse)
+    fix = "ALTER TABLE rest REPLICA IDENTITY FULL"
+    expect_waiting(cli, "source", "shop", fix)
+    shop(f"UPDATE days SET note = 'b'; {fix}")
+    expect_equal(shop, warehouse, "days")
+
+
+def test_a_comparison_that_waits_for_the_copy_locks_no_table(cli, cluster, stream, shop, warehouse):
+    shop(DAYS)
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "days", "other")
+    with warehouse.open_transaction("LOCK other"):
+        shop("INSERT INTO other VALUES (1)")
+        verify = subprocess.Popen(cluster.command("source", "verify", "shop"))
+        is_waiting = "SELECT count(*) FROM pg_replication_slots WHERE temporary AND confirmed_flush_lsn IS NOT NULL"
+        expect(lambda: shop(is_waiting), "1")
+        locks = "SELECT count(*) FROM pg_locks WHERE relation IN ('days'::regclass, 'rest'::regclass)"
+        assert {shop(locks) for _ in range(20)} == {"0"}
+    assert verify.wait(BOUND_S) == 0
+
+
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [("LOCK rest; LOCK added", "public.added is locked"), ("", "the oldest has pid")],
+    ids=["locks", "an open transaction"],
+)
+def test_the_changes_go_on_while_a_new_table_waits(cli, stream, shop, warehouse, workers, statement, reason):
+    shop(DAYS)
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "days", "other")
+    workers.stop()
+    shop("CREATE TABLE added (id int PRIMARY KEY); INSERT INTO added VALUES (1)")
+    with shop.open_transaction(statement):
+        workers.add()
+        expect_waiting(cli, "source", "shop", reason)
+        shop("INSERT INTO other VALUES (1)")
+        expect_equal(shop, warehouse, "other")
+    expect_equal(shop, warehouse, "added")
+    expect(lambda: cli("source", "describe", "shop")[0]["state"], "running")
+
+
+def test_a_migration_that_waits_for_a_reader_names_its_table_and_lets_others_read(cli, stream, shop, warehouse):
+    shop(USERS)
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "users")
+    with warehouse.open_transaction("LOCK users IN ACCESS SHARE MODE"):
+        shop("ALTER TABLE users ADD city text; UPDATE users SET age = 31")
+        expect_waiting(cli, "delivery", "shop-copy", "until no transaction in the copy uses public.users")
+        assert warehouse.rows("users") == ["(1,hush,30)"]
+    expect_equal(shop, warehouse, "users")
+
+
+def test_an_exclusion_follows_its_column_and_its_table(cli, stream, shop, warehouse):
+    shop(USERS)
+    copy_database(cli, shop, stream, warehouse, "--exclude-column=users.pin")
+    wait_for("it has the table", lambda: column_types(warehouse, "users"))
+    shop("ALTER TABLE users RENAME pin TO code")
+    cli("source", "update", "shop", "--exclude-column=users.age")
+    shop("ALTER TABLE users RENAME TO people; INSERT INTO people VALUES (2, 'hush', 2)")
+    expect(lambda: column_types(warehouse, "people") and warehouse.rows("people"), ["(1)", "(2)"])
+    shop("INSERT INTO people VALUES (3, 'hush', 3)")
+    expect(lambda: warehouse.rows("people"), ["(1)", "(2)", "(3)"])
+    assert "hush" not in json.dumps(events(stream, 1))
+    cli("source", "update", "shop", "--unset=exclude-column")
+    expect_equal(shop, warehouse, "people")
+
+
+def test_a_new_table_with_an_excluded_name_waits_for_a_decision(cli, stream, shop, warehouse):
+    shop(DAYS)
+    copy_database(cli, shop, stream, warehouse, "--exclude-column=days.pin")
+    wait_for("it has the table", lambda: column_types(warehouse, "days"))
+    shop("ALTER TABLE days DETACH PARTITION rest")
+    expect_waiting(cli, "source", "shop", "--exclude-column public.rest.pin, or to send it, with --table public.rest")
+    assert "hush" not in json.dumps(events(stream, 1))
+    cli("source", "update", "shop", "--table=public.rest")
+    expect_equal(shop, warehouse, "rest")
