@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use braid_pipeline::Iceberg;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
@@ -22,7 +23,7 @@ pub trait Platform: Send + Sync {
     fn open_store(&self, location: &Location, secrets: &Secrets) -> Result<Store, Stall>;
 
     /// Opens an Iceberg REST catalog, if the operator allows it.
-    fn open_catalog(&self, url: &str, secrets: &Secrets) -> Result<Box<dyn CatalogServer>, Stall>;
+    fn open_catalog(&self, spec: &Iceberg, secrets: &Secrets) -> Result<Box<dyn CatalogServer>, Stall>;
 }
 
 /// The memory and the cores that all resources of a worker share.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use braid_pipeline::Iceberg;
 pub use braid_runner::context::SharedState;
 use braid_runner::context::{Capacity, Platform, Secrets};
 use braid_runner::sinks::CatalogServer;
@@ -68,8 +69,8 @@ impl Platform for Worker {
         open_store(self, location, secrets)
     }
 
-    fn open_catalog(&self, url: &str, secrets: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
-        Ok(Box::new(HttpCatalog::new(&self.egress, url, secrets)?))
+    fn open_catalog(&self, spec: &Iceberg, secrets: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
+        Ok(Box::new(HttpCatalog::new(&self.egress, spec, secrets)?))
     }
 }
 

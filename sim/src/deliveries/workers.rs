@@ -7,7 +7,7 @@ use std::time::Duration;
 use braid_client::Resource;
 use braid_env::seam::Seams;
 use braid_env::{task, time};
-use braid_pipeline::{Delivery, Destination};
+use braid_pipeline::{Delivery, Destination, Iceberg};
 use braid_runner::context::{Capacity, Context, Platform, Secrets};
 use braid_runner::runner::pipeline::{DataOutput, Pipeline, decode};
 use braid_runner::sinks::files::store::{Location, Store, Volume};
@@ -125,7 +125,7 @@ impl Platform for Machine {
         Ok(Store::new(Arc::new(mount), volume, KEY_BYTES_MAX, location.url.clone()))
     }
 
-    fn open_catalog(&self, url: &str, _: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
-        Err(Stall(format!("the simulator has no catalog server at {url}")))
+    fn open_catalog(&self, spec: &Iceberg, _: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
+        Err(Stall(format!("the simulator has no catalog server at {}", spec.catalog)))
     }
 }

@@ -33,6 +33,8 @@ pub enum Part {
         replay: bool,
         shard: ShardId,
     },
+    /// The stopped tables of a database copy in Iceberg. The others go on, unless another part stalls.
+    Tables,
     /// A failed commit ends its lease and its shard's task, so this one expires by itself.
     Commit,
 }

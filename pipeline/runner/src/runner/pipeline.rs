@@ -84,7 +84,7 @@ impl DataOutput {
         return Err(Stall("this worker was built without Iceberg: ./scripts/build builds one with it".into()));
         #[cfg(feature = "iceberg")]
         {
-            let table = sinks::iceberg::open(context, &typed_files(spec, files)?, spec.interval_ms(), leases)?;
+            let table = sinks::iceberg::open(context, spec, &typed_files(spec, files)?, leases)?;
             Ok(DataOutput {
                 sink: table.clone(),
                 step: sinks::iceberg::STEP,

@@ -8,26 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use braid_pipeline::{Blocker, Delivery, TableName};
+use braid_pipeline::Delivery;
 use braid_runner::runner::Companion;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::health::Part;
 use super::reload::Shards;
-use super::{Runner, barrier};
-use crate::change::reload_command;
+use super::{Runner, barrier, stopped_tables};
 use crate::context::Worker;
 use crate::sinks::postgres::PostgresSink;
 use crate::sinks::postgres::database::TableState;
-use crate::stall::{Stall, one_line};
+use crate::stall::Stall;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A reason to wait has 1,000 bytes.
-const TABLES_NAMED_MAX: usize = 3;
-const REASON_BYTES_MAX: usize = 160;
-/// A source that has just been created needs some time for its first event.
-const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct CopyMaintenance {
     pub sink: Arc<PostgresSink>,
@@ -44,7 +38,8 @@ impl Companion for CopyMaintenance {
             loop {
                 // The destination's check reports an error.
                 if let Ok(mut states) = self.sink.table_states().await {
-                    match self.trouble(runner, &states) {
+                    let reasons = Vec::from_iter(states.iter().map(|(name, state)| (name.clone(), state.reason())));
+                    match stopped_tables::describe(&self.worker, &self.spec, runner, reasons) {
                         Some(stall) => runner.health.stall(Part::Maintenance, &stall),
                         None => runner.health.clear(Part::Maintenance),
                     }
@@ -78,34 +73,5 @@ impl CopyMaintenance {
                 }
             }
         }
-    }
-
-    fn trouble(&self, runner: &Runner, states: &BTreeMap<String, TableState>) -> Option<Stall> {
-        let source = self.spec.copied_source().unwrap_or_default();
-        if states.is_empty() && runner.resource.updated.elapsed().is_ok_and(|age| age >= FIRST_TABLE_TIMEOUT) {
-            let (blocker, command) = (Blocker::StoppedTables, reload_command(source, []));
-            return Some(Stall(format!(
-                "{blocker}: none has come from source {source}, which must run with --track. \
-                 If it does, its snapshots have expired, or came before the delivery's start: `{command}`"
-            )));
-        }
-        // Nobody can reload a table that the source no longer reads.
-        let selection = self.worker.peers.source(source).map(|source| source.selection());
-        let is_read = |name: &str| {
-            selection.as_ref().is_none_or(|selection| TableName::parse(name).is_ok_and(|name| selection.has(&name)))
-        };
-        let stopped = states.iter().filter_map(|(name, state)| Some((name, state.reason()?)));
-        let stopped = Vec::from_iter(stopped.filter(|(name, _)| is_read(name)));
-        let named = &stopped[..stopped.len().min(TABLES_NAMED_MAX)];
-        let reasons = Vec::from_iter(
-            named.iter().map(|(name, reason)| format!("{name}: {}", one_line(reason, REASON_BYTES_MAX))),
-        );
-        let (more, command) = if stopped.len() > named.len() {
-            (format!("; {} tables in all (see braid.tables)", stopped.len()), reload_command(source, []))
-        } else {
-            (String::new(), reload_command(source, named.iter().map(|(name, _)| (*name).clone())))
-        };
-        (!stopped.is_empty())
-            .then(|| Stall(format!("{}: {}{more}. Then run `{command}`", Blocker::StoppedTables, reasons.join("; "))))
     }
 }

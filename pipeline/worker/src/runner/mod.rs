@@ -3,10 +3,13 @@
 mod barrier;
 mod copy;
 mod election;
+#[cfg(feature = "iceberg")]
+mod iceberg_copy;
 pub mod pipeline;
 pub mod query;
 mod reload;
 mod source;
+mod stopped_tables;
 
 use braid_pipeline::{Query, Source, Spec};
 pub use braid_runner::runner::rows;

@@ -39,6 +39,8 @@ pub fn open(context: &Context, resource: &Resource, leases: Arc<dyn Leases>) -> 
 
 fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
     let data = match spec.destination.as_ref().expect("the spec is checked") {
+        #[cfg(feature = "iceberg")]
+        Destination::Files(_) if spec.copy.is_some() => super::iceberg_copy::open(context, spec, leases)?,
         Destination::Files(files) => DataOutput::files(&context.to_dyn(), spec, files, leases)?,
         Destination::Postgres(table) => postgres(context, spec, table)?,
         Destination::OpenSearch(index) => DataOutput::new(

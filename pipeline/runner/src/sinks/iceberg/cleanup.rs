@@ -17,7 +17,10 @@ use crate::stall::Stall;
 impl IcebergSink {
     pub(super) async fn delete_orphans(&self, earlier: &Table) -> Result<(), Stall> {
         let (store, mut orphans) = (&self.storage.store, BTreeMap::new());
-        let directories = [DATA, METADATA].map(|name| format!("{}/{name}", earlier.metadata.location()));
+        let mut directories = BTreeSet::new();
+        for name in [DATA, METADATA] {
+            directories.extend([format!("{}/{name}", earlier.metadata.location()), earlier.directory(name)]);
+        }
         for directory in &directories {
             let key = self.storage.key(directory)?;
             orphans.extend(store.list(key, &FileName::prefix(earlier)).await?.into_iter().map(|name| (name, key)));

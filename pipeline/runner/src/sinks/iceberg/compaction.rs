@@ -4,6 +4,7 @@
 //! can apply to them: that would not apply to the merged file, and its rows would return.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use braid_env::time::wall_ms;
 use iceberg::spec::{ManifestContentType, ManifestEntry, Struct};
@@ -29,8 +30,8 @@ const MERGES_MAX: usize = 256;
 /// A partition without a new file for this long is merged as far as possible.
 const SETTLED_MS: i64 = 30 * 60_000;
 
-pub struct Compactor<'a> {
-    sink: &'a IcebergSink,
+pub struct Compactor {
+    sink: Arc<IcebergSink>,
     file_bytes: u64,
     /// By manifest. Those never change, so each is read once.
     small_files: BTreeMap<String, Vec<SmallFile>>,
@@ -55,14 +56,14 @@ struct Group {
     partition: Struct,
 }
 
-impl<'a> Compactor<'a> {
-    pub fn new(sink: &'a IcebergSink) -> Compactor<'a> {
+impl Compactor {
+    pub fn new(sink: Arc<IcebergSink>) -> Compactor {
         let file_bytes = FILE_BYTES_MAX.min(sink.context.worker.capacity().memory_bytes / MEMORY_PER_FILE_BYTE);
         Compactor { sink, file_bytes, small_files: BTreeMap::new() }
     }
 
     pub async fn run(&mut self, table: &Table) -> Result<(), Stall> {
-        let (sink, number) = (self.sink, table.positions.compactions + 1);
+        let (sink, number) = (self.sink.clone(), table.positions.compactions + 1);
         let mut merged = Vec::new();
         for inputs in plan(table, self.candidates(table).await?, self.file_bytes) {
             merged.push((self.merge(table, number, &inputs).await?, inputs));
@@ -85,14 +86,8 @@ impl<'a> Compactor<'a> {
             );
             if !removed.is_empty() {
                 let added = merged.iter().map(|(output, _)| output.clone()).collect();
-                sink.commit_snapshot(
-                    &current,
-                    Positions { compactions: number, ..current.positions.clone() },
-                    added,
-                    &removed,
-                    None,
-                )
-                .await?;
+                let positions = Positions { compactions: number, ..current.positions.clone() };
+                sink.commit_snapshot(&current, positions.to_properties(&sink.context), added, &removed, None).await?;
             }
         }
         Err(contended())
@@ -140,7 +135,7 @@ impl<'a> Compactor<'a> {
 
     async fn merge(&self, table: &Table, number: u64, inputs: &[SmallFile]) -> Result<Entries, Stall> {
         let (IcebergSink { context, storage, settings, .. }, Group { schema_id, spec_id, partition }) =
-            (self.sink, inputs[0].group.clone());
+            (&*self.sink, inputs[0].group.clone());
         let unknown = || Stall("the table's metadata lacks the schema or the partition spec of a file".into());
         let (schema, spec) = table
             .metadata

@@ -20,14 +20,23 @@ const OVERDUE_WARNING_MIN: usize = 1_500;
 /// Keeps a line of the log readable.
 const LOGGED_IDS_MAX: usize = 100;
 
+/// What the table's properties and branches keep, beyond the deliveries' own retention.
+struct TableRetention {
+    /// The longest of all branches.
+    age_ms: Option<u64>,
+    /// The newest snapshots of each branch.
+    newest: BTreeSet<i64>,
+}
+
 impl IcebergSink {
     pub(super) async fn expire_snapshots(&self) -> Result<(), Stall> {
         let _turn = self.committing.lock().await;
         let Some(table) = self.load().await? else { return Ok(()) };
         warn_of_detached(&table);
+        let retention = TableRetention::new(&table)?;
         let mut expired = BTreeSet::new();
         let mut blockers = Vec::new();
-        for snapshot in self.due_snapshots(&table) {
+        for snapshot in self.due_snapshots(&table).into_iter().filter(|snapshot| !retention.keeps(snapshot)) {
             let is_kept = |id: &i64| table.metadata.snapshot_by_id(*id).is_some() && !expired.contains(id);
             if let Some(parent) = snapshot.parent_snapshot_id().filter(is_kept) {
                 blockers.push(parent);
@@ -71,6 +80,30 @@ impl IcebergSink {
             is_old && !table.referenced.contains(&snapshot.snapshot_id())
         });
         snapshots
+    }
+}
+
+impl TableRetention {
+    fn new(Table { metadata, branches, .. }: &Table) -> Result<TableRetention, Stall> {
+        let number = |key: &str| {
+            let parsed = metadata.properties().get(key).map(|value| value.trim().parse::<u64>()).transpose();
+            parsed.map_err(|_| Stall(format!("can't expire snapshots: the table's property {key} is not a number")))
+        };
+        let default_age_ms = number("history.expire.max-snapshot-age-ms")?;
+        let default_count = number("history.expire.min-snapshots-to-keep")?;
+        let mut retention = TableRetention { age_ms: None, newest: BTreeSet::new() };
+        for branch in branches {
+            retention.age_ms = retention.age_ms.max(branch.max_snapshot_age_ms.or(default_age_ms));
+            let count = branch.min_snapshots_to_keep.or(default_count).unwrap_or(1);
+            let newest = ancestry(metadata, metadata.snapshot_by_id(branch.snapshot_id)).take(count as usize);
+            retention.newest.extend(newest.map(|snapshot| snapshot.snapshot_id()));
+        }
+        Ok(retention)
+    }
+
+    fn keeps(&self, snapshot: &Snapshot) -> bool {
+        let is_young = |age_ms| snapshot.timestamp_ms() >= wall_ms().saturating_sub(age_ms).cast_signed();
+        self.newest.contains(&snapshot.snapshot_id()) || self.age_ms.is_some_and(is_young)
     }
 }
 

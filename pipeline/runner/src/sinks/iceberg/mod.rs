@@ -6,15 +6,20 @@
 //! ```
 //! | | |
 //! |---|---|
-//! | `prepare` | rows to files, by `schema` and `partition`; `statistics` describes a file |
-//! | `publish` | the commit protocol, over `positions` and `snapshot` |
+//! | `prepare` | rows to files, by `settings`, `schema` and `partition`; `statistics` describes a file |
+//! | `events` | the types and values of a source's change events |
+//! | `publish` | the commit protocol, over `gathering`, `positions` and `snapshot` |
+//! | `copy` | a database copy: one such table for each table of a source |
 //! | `maintenance` | `compaction`, which uses `merge`; `expiry`; and `cleanup` |
 //! | `catalog`, `storage` | where the current metadata is; the names and formats of files |
 
 mod catalog;
 mod cleanup;
 mod compaction;
+mod copy;
+mod events;
 mod expiry;
+mod gathering;
 mod maintenance;
 mod merge;
 mod partition;
@@ -22,6 +27,7 @@ mod positions;
 mod prepare;
 mod publish;
 mod schema;
+mod settings;
 mod snapshot;
 mod statistics;
 mod storage;
@@ -31,11 +37,13 @@ mod tests;
 use std::sync::{Arc, Mutex, Weak};
 
 use async_trait::async_trait;
-use braid_pipeline::Files;
+use braid_pipeline::{Delivery, Files, Iceberg};
 use tokio::sync::Semaphore;
 
-use self::catalog::{Catalog, Table};
-use self::prepare::Settings;
+use self::catalog::{Catalog, Catalogs, Table};
+pub use self::copy::{CopyProgress, IcebergCopy};
+use self::gathering::Gathering;
+use self::settings::Settings;
 use self::storage::Storage;
 use super::files::store::SINK_CALLS_MAX;
 use super::{Claim, Continuation, Leases, Prepared, Recovered, ShardProgress, Sink};
@@ -52,15 +60,13 @@ pub struct IcebergSink {
     this: Weak<IcebergSink>,
     context: Context,
     settings: Arc<Settings>,
-    interval_ms: u64,
     keep_snapshots_ms: u64,
     storage: Storage,
     catalog: Box<dyn Catalog>,
     leases: Arc<dyn Leases>,
-    /// As it was last loaded.
-    cached: Mutex<Option<Arc<Table>>>,
-    /// Locked for writing while a shard waits for the batches of the others.
-    gathering: tokio::sync::RwLock<()>,
+    /// As it was last loaded. `None` in a database copy, whose tables' metadata could fill the memory.
+    cached: Option<Mutex<Option<Arc<Table>>>>,
+    gathering: Gathering,
     /// Saves races that this worker would lose against itself.
     committing: tokio::sync::Mutex<()>,
     /// Shards meet a new field at about the same time. One infers its type while the others wait.
@@ -69,14 +75,27 @@ pub struct IcebergSink {
     buffers: Semaphore,
 }
 
-/// Does no network I/O.
+/// Where a table's files, its metadata and its receipts are.
+struct Site {
+    storage: Storage,
+    catalog: Box<dyn Catalog>,
+    leases: Arc<dyn Leases>,
+}
+
+/// `files` is the delivery's destination, with its declared columns. Does no network I/O.
 pub fn open(
     context: &Context,
-    spec: &Files,
-    interval_ms: u64,
+    spec: &Delivery,
+    files: &Files,
     leases: Arc<dyn Leases>,
 ) -> Result<Arc<IcebergSink>, Stall> {
-    IcebergSink::new(context, spec, interval_ms, leases, Storage::open(context, spec)?)
+    let table = files.iceberg.as_deref().expect("the caller has chosen this sink by it");
+    let storage = Storage::open(context, files)?;
+    let catalog = Catalogs::new(context, table)?.table(&table.table, &storage);
+    let mut settings = Settings::new(&context.uid, files, table)?;
+    settings.trusts_definitions = spec.jq.is_empty() && spec.transform.is_none();
+    let site = Site { storage, catalog, leases };
+    Ok(IcebergSink::new(context, table, Arc::new(settings), site, Some(spec.interval_ms())))
 }
 
 #[async_trait]
@@ -103,30 +122,28 @@ impl Sink for IcebergSink {
 }
 
 impl IcebergSink {
+    /// `interval_ms` is `None` for a table of a database copy, which gathers the shards' batches for all its tables.
     fn new(
         context: &Context,
-        spec: &Files,
-        interval_ms: u64,
-        leases: Arc<dyn Leases>,
-        storage: Storage,
-    ) -> Result<Arc<IcebergSink>, Stall> {
-        let table = spec.iceberg.as_deref().expect("the caller has chosen this sink by it");
-        let (settings, catalog) = (Settings::new(spec, table)?, catalog::open(context, table, &storage)?);
-        Ok(Arc::new_cyclic(|this| IcebergSink {
+        spec: &Iceberg,
+        settings: Arc<Settings>,
+        Site { storage, catalog, leases }: Site,
+        interval_ms: Option<u64>,
+    ) -> Arc<IcebergSink> {
+        Arc::new_cyclic(|this| IcebergSink {
             this: this.clone(),
             context: context.clone(),
-            settings: Arc::new(settings),
-            interval_ms,
-            keep_snapshots_ms: table.keep_snapshots_ms(),
+            settings,
+            keep_snapshots_ms: spec.keep_snapshots_ms(),
             storage,
             catalog,
             leases,
-            cached: Mutex::default(),
-            gathering: Default::default(),
+            cached: interval_ms.is_some().then(Mutex::default),
+            gathering: Gathering::new(interval_ms.unwrap_or(0)),
             committing: Default::default(),
             evolving: Default::default(),
             buffers: Semaphore::new(SINK_CALLS_MAX),
-        }))
+        })
     }
 
     /// `None` if the table does not exist.
@@ -138,12 +155,14 @@ impl IcebergSink {
             .map(|stored| Table::new(stored, &self.context, &self.storage))
             .transpose()?
             .map(Arc::new);
-        self.cached.lock().expect("no holder panics").clone_from(&table);
+        if let Some(cached) = &self.cached {
+            cached.lock().expect("no holder panics").clone_from(&table);
+        }
         Ok(table)
     }
 
     fn cached(&self) -> Option<Arc<Table>> {
-        self.cached.lock().expect("no holder panics").clone()
+        self.cached.as_ref()?.lock().expect("no holder panics").clone()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use braid_pipeline::PartitionField;
-use braid_schema::{Scalar, freeze, json};
+use braid_schema::{Scalar, json};
 use iceberg::spec::{
     Datum, Literal, PartitionSpec, PrimitiveLiteral, Schema, Struct, StructType, TableMetadata, Transform, Type,
     UnboundPartitionField, UnboundPartitionSpec,
@@ -12,6 +12,7 @@ use iceberg::transform::{BoxedTransformFunction, create_transform_function};
 use indexmap::IndexMap;
 
 use super::schema::{is_json, to_scalar};
+use crate::sinks::files::parquet::dialect::Dialect;
 use crate::sinks::files::{Reasons, Record};
 use crate::stall::Stall;
 
@@ -27,6 +28,7 @@ pub struct Partitioner {
     sources: Vec<Source>,
     /// The columns that must not be null. Files don't enforce that.
     required: Vec<String>,
+    dialect: Dialect,
 }
 
 struct Source {
@@ -90,8 +92,9 @@ fn field_name(schema: &Schema, column: &str, transform: Transform, id: i32) -> S
 }
 
 impl Partitioner {
-    pub fn new(schema: &Schema, spec: &PartitionSpec) -> Result<Partitioner, Stall> {
+    pub fn new(schema: &Schema, spec: &PartitionSpec, dialect: Dialect) -> Result<Partitioner, Stall> {
         Ok(Partitioner {
+            dialect,
             sources: spec
                 .fields()
                 .iter()
@@ -141,7 +144,7 @@ impl Partitioner {
             return Err(format!("the table requires a value for {name:?}"));
         }
         let of_source = |source: &Source| {
-            let partition = value(members, &source.path).map(|json| source.apply(json)).transpose();
+            let partition = value(members, &source.path).map(|json| source.apply(json, self.dialect)).transpose();
             partition.map_err(|found| {
                 format!(
                     "the partition field {} has the type {}, but its value is {found}",
@@ -175,12 +178,14 @@ impl Source {
     }
 
     /// The error describes a value that does not fit.
-    fn apply(&self, json: &str) -> Result<Literal, &'static str> {
-        let number = || freeze::convert(self.scalar, json, false);
+    fn apply(&self, json: &str, dialect: Dialect) -> Result<Literal, &'static str> {
+        let number = || dialect.convert(self.scalar, json, false);
         let datum = match (self.scalar, self.transform) {
             // The library rounds some times before 1970 up.
             (Scalar::Timestamp, Transform::Day) => return Ok(Literal::date(number()?.div_euclid(24 * HOUR_US) as i32)),
-            (Scalar::Timestamp, Transform::Hour) => return Ok(Literal::int(number()?.div_euclid(HOUR_US) as i32)),
+            (Scalar::Timestamp, Transform::Hour) => {
+                return i32::try_from(number()?.div_euclid(HOUR_US)).map(Literal::int).or(Err("out of range"));
+            }
             // It would panic on an overflow.
             (Scalar::Int | Scalar::Bigint, Transform::Truncate(width)) => {
                 let truncated = number()?.checked_sub(number()?.rem_euclid(width.max(1).into())).ok_or("too small")?;

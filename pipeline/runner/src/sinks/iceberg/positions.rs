@@ -83,8 +83,22 @@ pub fn check_history(Table { metadata, positions, .. }: &Table, pass: u32) -> Re
         .find(|number| *number <= positions.sequence_number);
     match reached.filter(|number| *number < positions.sequence_number && positions.pass == pass) {
         Some(kept) => Err(gone_back(oldest_lost_arrival(metadata, kept, positions.sequence_number))),
+        None if positions.pass == pass && began_after(metadata, positions.sequence_number) => {
+            Err(Stall(format!("{}: it was replaced", Blocker::LostCommits)))
+        }
         None => Ok(()),
     }
+}
+
+/// `CREATE OR REPLACE` keeps a table's UUID and properties, and begins a history without a parent. pyiceberg also removes the link
+/// to a parent that expires, but that child has inherited or deleted files.
+fn began_after(metadata: &TableMetadata, sequence_number: i64) -> bool {
+    let Some(oldest) = ancestry(metadata, metadata.current_snapshot()).last() else { return sequence_number > 0 };
+    let files = |key: &str| oldest.summary().additional_properties.get(key).and_then(|count| count.parse::<u64>().ok());
+    let has_only_own_files = files("total-data-files") == Some(files("added-data-files").unwrap_or(0));
+    let has_deleted_files = files("deleted-data-files").unwrap_or(0) > 0;
+    let is_first = oldest.parent_snapshot_id().is_none() && has_only_own_files && !has_deleted_files;
+    is_first && (1..oldest.sequence_number()).contains(&sequence_number)
 }
 
 /// Of the records in the snapshots after `kept`, up to `last`. `None` if one of those has expired. The time of the current snapshot

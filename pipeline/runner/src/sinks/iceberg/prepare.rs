@@ -5,43 +5,38 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use braid_pipeline::{Compression, Files, Iceberg, Loaded, PartitionField};
-use braid_schema::{Field, Scalar, Schema, Type, freeze};
-use iceberg::spec::{FormatVersion, ManifestEntry, SortOrder, Struct, TableMetadataBuildResult, TableMetadataBuilder};
+use braid_pipeline::Loaded;
+use iceberg::spec::{
+    self, FormatVersion, ManifestEntry, SortOrder, Struct, TableMetadataBuilder, UnboundPartitionSpec,
+};
 use parquet::schema::types::TypePtr;
 use prost::Message;
 
 use super::catalog::{Table, initial_properties};
+use super::events::{self, Adapted};
 use super::partition::{self, Partitioner};
 use super::positions::{check_claim, check_history, claim};
 use super::publish::Receipt;
+use super::settings::Settings;
 use super::storage::{DATA, Entries, FileName, METADATA, Purpose};
 use super::{COMMIT_ATTEMPTS_MAX, IcebergSink, STEP, contended, schema, statistics};
-use crate::batch::Batch;
+use crate::batch::{Batch, Rejection};
 use crate::sinks::files::parquet::file::{self, Outcome};
-use crate::sinks::files::parquet::rules::Rules;
-use crate::sinks::files::parquet::{Plan, compression, infer, parse};
+use crate::sinks::files::parquet::{Plan, infer};
 use crate::sinks::files::store::concurrently;
 use crate::sinks::files::{Encoded, Reasons, Record};
 use crate::sinks::{Prepared, Recovered, Transaction};
 use crate::stall::Stall;
 
-/// What the spec says about the table's columns and files.
-pub struct Settings {
-    given: Schema,
-    partition_by: Vec<PartitionField>,
-    rules: Rules,
-    pub compression: Compression,
-}
-
 #[derive(Default)]
-struct Written {
-    files: Vec<ManifestEntry>,
-    rejected: Reasons,
+pub struct Written {
+    pub files: Vec<ManifestEntry>,
+    pub rejected: Reasons,
 }
 
 /// What the files of one attempt share.
 struct Layout {
+    settings: Arc<Settings>,
     table: Arc<Table>,
     name: FileName,
     plan: Plan,
@@ -72,54 +67,51 @@ impl IcebergSink {
                 .iter()
                 .enumerate()
                 .filter(|(index, row)| Some(row.offset) > position && !refused.contains_key(index));
-            let records: Arc<[Record]> = rows.map(|(index, row)| (index, row.data.clone())).collect();
+            let records = rows.map(|(index, row)| (index, row.data.clone())).collect();
+            let Adapted { settings, records, filtered } = self.adapt(table.clone(), records).await?;
             let written = match &table {
                 _ if records.is_empty() => Some(Written::default()),
-                Some(table) => self.write(table, purpose(batch), records.clone()).await?,
+                Some(table) => self.write(&settings, table, purpose(batch), records.clone()).await?,
                 None => None,
             };
             if let Some(mut written) = written {
                 written.rejected.extend(refused);
-                return self.conclude(batch, table.as_deref(), written).await;
+                let (prepared, loaded) = self.conclude(batch, table.as_deref(), written).await?;
+                return Ok((Prepared { filtered, ..prepared }, loaded));
             }
             let _turn = self.evolving.lock().await;
             let shape = |table: &Option<Arc<Table>>| table.as_ref().map(|table| table.metadata.current_schema_id());
             // If another shard has changed the schema meanwhile, it has probably added the same fields.
             if shape(&table) == shape(&self.cached()) {
-                refused.extend(self.evolve(records).await?);
+                refused.extend(self.evolve(settings, records).await?);
             }
             table = self.load().await?;
         }
         Err(contended())
     }
 
-    async fn conclude(
+    async fn adapt(&self, table: Option<Arc<Table>>, records: Arc<[Record]>) -> Result<Adapted, Stall> {
+        let settings = self.settings.clone();
+        if settings.trusts_definitions && records.iter().any(|(_, data)| events::may_be_event(data)) {
+            self.context.worker.compute(move || events::adapt(&settings, table.as_deref(), &records)).await
+        } else {
+            Ok(Adapted { settings, records, filtered: 0 })
+        }
+    }
+
+    pub(super) async fn conclude(
         &self,
         batch: &Batch,
         table: Option<&Table>,
-        Written { files, mut rejected }: Written,
+        Written { files, rejected }: Written,
     ) -> Result<(Prepared, Option<Loaded>), Stall> {
-        rejected.sort();
-        let rejected =
-            rejected.into_iter().map(|(index, reason)| batch.rows[index].reject(STEP, "Iceberg.MalformedData", reason));
-        let (id, mut prepared) = (batch.id, Prepared { rejected: rejected.collect(), ..Prepared::default() });
+        let id = batch.id;
+        let mut prepared = Prepared { rejected: reject(batch, rejected), ..Prepared::default() };
         let Some(table) = table.filter(|_| !files.is_empty()) else { return Ok((prepared, None)) };
         let manifest = FileName::new(table, purpose(batch)).path(table, METADATA);
-        let content = Entries {
-            schema: table.metadata.current_schema().clone(),
-            spec: (**table.metadata.default_partition_spec()).clone(),
-            entries: files,
-        };
-        self.storage.write_manifest(manifest.clone(), None, content).await?;
+        self.storage.write_manifest(manifest.clone(), None, Entries::new(table, files)).await?;
         let sink = self.this.upgrade().expect("the caller has the sink");
-        let publish = async move {
-            let is_published = sink.publish(id).await? == Recovered::Published;
-            if is_published {
-                Ok(())
-            } else {
-                Err(Stall("a batch's files are gone, or its table has gone back".into()))
-            }
-        };
+        let publish = async move { require_published(sink.publish(id).await?) };
         let oldest_arrival_ms = batch.rows.iter().map(|row| row.arrival_ms).min().unwrap_or_default();
         let receipt = Receipt { manifest, position: table.positions.get(id), oldest_arrival_ms }.encode_to_vec();
         prepared.transaction = Some(Transaction { receipt, publish: Box::pin(publish) });
@@ -127,21 +119,23 @@ impl IcebergSink {
     }
 
     /// `None` if the table lacks a column, or is not as the spec asks.
-    async fn write(
+    pub(super) async fn write(
         &self,
+        settings: &Arc<Settings>,
         table: &Arc<Table>,
         purpose: Purpose,
         records: Arc<[Record]>,
     ) -> Result<Option<Written>, Stall> {
-        let (columns, stored) = (self.settings.columns(Some(table))?, table.metadata.current_schema());
-        if !matches!(self.settings.changes(table, &columns), Ok(None)) {
+        let (columns, stored) = (settings.columns(Some(table))?, table.metadata.current_schema());
+        if !matches!(settings.changes(table, &columns), Ok(None)) {
             return Ok(None);
         }
-        let partitioner = Partitioner::new(stored, table.metadata.default_partition_spec())?;
+        let partitioner = Partitioner::new(stored, table.metadata.default_partition_spec(), settings.rules.dialect)?;
         let (partitions, rejected) = self.context.worker.compute(move || partitioner.split(&records)).await;
-        let root = schema::annotate(&*file::root(&columns, &self.settings.rules)?, None, stored.as_struct().fields())?;
+        let root = schema::annotate(&*file::root(&columns, &settings.rules)?, None, stored.as_struct().fields())?;
         let plan = Plan { schema: columns.into(), rejected: Arc::default() };
-        let layout = Arc::new(Layout { table: table.clone(), name: FileName::new(table, purpose), plan, root });
+        let name = FileName::new(table, purpose);
+        let layout = Arc::new(Layout { settings: settings.clone(), table: table.clone(), name, plan, root });
         let mut all = Written { files: Vec::new(), rejected };
         for written in
             concurrently(partitions, |(partition, records)| self.write_file(layout.clone(), partition, records)).await?
@@ -161,7 +155,7 @@ impl IcebergSink {
     ) -> Result<Option<Written>, Stall> {
         let _buffer = self.buffers.acquire().await.expect("never closed");
         let (table, path, settings) =
-            (layout.table.clone(), layout.name.path(&layout.table, DATA), self.settings.clone());
+            (layout.table.clone(), layout.name.path(&layout.table, DATA), layout.settings.clone());
         let encode =
             move || file::write(layout.root.clone(), &layout.plan, &settings.rules, &records, settings.compression);
         let Outcome::Encoded(Encoded { file, rejected }) = self.context.worker.compute(encode).await? else {
@@ -176,39 +170,31 @@ impl IcebergSink {
     }
 
     /// Tries once to create the table or to change it, for these records. Returns those that fit no possible schema.
-    async fn evolve(&self, records: Arc<[Record]>) -> Result<BTreeMap<usize, String>, Stall> {
+    async fn evolve(&self, settings: Arc<Settings>, records: Arc<[Record]>) -> Result<BTreeMap<usize, String>, Stall> {
         let table = self.load_checked(&self.leases.read().await?).await?;
-        let (columns, settings, base, all) =
-            (self.settings.columns(table.as_deref())?, self.settings.clone(), table.clone(), records.clone());
-        partition::check_types(&settings.partition_by, &schema::to_table(&columns, None, 0)?)?;
-        let infer = move || {
-            infer::extend(columns, &settings.rules, &Vec::from_iter(&*records), &|columns| {
-                check_proposal(columns, &settings.partition_by, base.as_deref())
-            })
+        let columns = settings.columns(table.as_deref())?;
+        // A given column that the table can't take is no record's fault.
+        partition::check_types(&settings.partition_by, &settings.schema(&columns, table.as_deref())?)?;
+        let infer = {
+            let (settings, table, records) = (settings.clone(), table.clone(), records.clone());
+            move || {
+                let check = |columns: &_| settings.check_proposal(columns, table.as_deref());
+                infer::extend(columns, &settings.rules, &Vec::from_iter(&*records), &check)
+            }
         };
         let Plan { schema: columns, rejected } = self.context.worker.compute(infer).await;
         match table {
-            _ if rejected.len() == all.len() => {}
+            _ if rejected.len() == records.len() => {}
             None => {
-                let schema = schema::to_table(&columns, None, 0)?;
-                let spec = match partition::spec(&self.settings.partition_by, &schema, None) {
-                    Ok(spec) => spec,
+                let schema = settings.schema(&columns, None)?;
+                match partition::spec(&settings.partition_by, &schema, None) {
+                    Ok(partitions) => self.create(schema, partitions).await?,
                     // To wait would hold up the later records, which may have the field.
                     Err(Stall(reason)) => {
                         let reject = |(index, _): &Record| (*index, rejected.get(index).unwrap_or(&reason).clone());
-                        return Ok(all.iter().map(reject).collect());
+                        return Ok(records.iter().map(reject).collect());
                     }
-                };
-                let table = TableMetadataBuilder::new(
-                    schema,
-                    spec,
-                    SortOrder::unsorted_order(),
-                    self.storage.location.clone(),
-                    FormatVersion::V2,
-                    initial_properties(),
-                )?;
-                let table = table.assign_uuid(random_uuid().parse().expect("it has 32 hex digits"));
-                self.catalog.create(&table.build()?.metadata).await?;
+                }
             }
             Some(inferred_for) => {
                 // Appends go on during the inference, and would make every attempt fail.
@@ -218,7 +204,7 @@ impl IcebergSink {
                     .await?
                     .filter(|table| table.metadata.current_schema() == inferred_for.metadata.current_schema());
                 if let Some(table) = current
-                    && let Some(update) = self.settings.changes(&table, &columns)?
+                    && let Some(update) = settings.changes(&table, &columns)?
                 {
                     self.catalog.commit(&table, update).await?;
                 }
@@ -226,73 +212,20 @@ impl IcebergSink {
         }
         Ok(Arc::unwrap_or_clone(rejected))
     }
-}
 
-impl Settings {
-    pub fn new(files: &Files, table: &Iceberg) -> Result<Settings, Stall> {
-        let (given, partition_by) =
-            (parse(&files.schema)?, table.partition_by.iter().map(|text| PartitionField::parse(text)));
-        Ok(Settings {
-            rules: Rules::new(files, &given, &[]),
-            given,
-            partition_by: partition_by.collect::<Result<_, _>>()?,
-            compression: compression(files),
-        })
+    /// Does nothing if the table exists.
+    pub(super) async fn create(&self, schema: spec::Schema, partitions: UnboundPartitionSpec) -> Result<(), Stall> {
+        let table = TableMetadataBuilder::new(
+            schema,
+            partitions,
+            SortOrder::unsorted_order(),
+            self.storage.table_location(),
+            FormatVersion::V2,
+            initial_properties(),
+        )?;
+        let table = table.assign_uuid(random_uuid().parse().expect("it has 32 hex digits"));
+        self.catalog.create(&table.build()?.metadata).await
     }
-
-    /// The table's columns, the given ones, and a timestamp for each partition by time whose column has no type yet.
-    pub fn columns(&self, table: Option<&Table>) -> Result<Schema, Stall> {
-        let unfit = |reason| Stall(format!("the table's schema: {reason}"));
-        let mut columns = table
-            .map(|table| schema::from_table(table.metadata.current_schema()))
-            .transpose()
-            .map_err(unfit)?
-            .unwrap_or_default();
-        schema::reconcile(&mut columns.fields, &self.given.fields).map_err(unfit)?;
-        for PartitionField { column, .. } in self.partition_by.iter().filter(|field| field.is_by_time()) {
-            let nest = |inner: Vec<Field>, name: &str| {
-                vec![Field {
-                    name: name.into(),
-                    data_type: if inner.is_empty() { Type::Scalar(Scalar::Timestamp) } else { Type::Struct(inner) },
-                }]
-            };
-            columns = freeze::overlay(columns, Schema { fields: column.rsplit('.').fold(Vec::new(), nest) });
-        }
-        Ok(columns)
-    }
-
-    /// The commit that gives the table these columns and the spec's partitions. `None` if it has them.
-    fn changes(&self, table: &Table, columns: &Schema) -> Result<Option<TableMetadataBuildResult>, Stall> {
-        let (metadata, current) = (&table.metadata, table.metadata.default_partition_spec().fields());
-        let schema = schema::to_table(columns, Some(metadata.current_schema()), metadata.last_column_id())?;
-        let spec = partition::spec(&self.partition_by, &schema, Some(metadata))?;
-        let is_current = spec
-            .fields()
-            .iter()
-            .map(|field| (field.source_id, field.transform))
-            .eq(current.iter().map(|field| (field.source_id, field.transform)));
-        let mut update = (schema.as_struct() != metadata.current_schema().as_struct())
-            .then(|| table.update().add_current_schema(schema))
-            .transpose()?;
-        if !is_current && !self.partition_by.is_empty() {
-            update = Some(update.unwrap_or_else(|| table.update()).add_default_partition_spec(spec)?);
-        }
-        Ok(update.map(TableMetadataBuilder::build).transpose()?)
-    }
-}
-
-/// Iceberg confuses a column `a.b` with the member `b` of `a`, and a column with a partition field of its name.
-/// A new table must not get a type that its partitions can't use.
-fn check_proposal(columns: &Schema, partition_by: &[PartitionField], table: Option<&Table>) -> Result<(), String> {
-    columns.check()?;
-    let schema = schema::to_table(columns, None, 0).map_err(|error| error.message().to_owned())?;
-    let Some(Table { metadata, .. }) = table else {
-        return partition::check_types(partition_by, &schema).map_err(|Stall(reason)| reason);
-    };
-    let is_new =
-        |name: &str| schema.field_by_name(name).is_some() && metadata.current_schema().field_by_name(name).is_none();
-    let taken = metadata.partition_specs_iter().flat_map(|spec| spec.fields()).find(|field| is_new(&field.name));
-    taken.map_or(Ok(()), |field| Err(format!("{} is the name of a partition field", field.name)))
 }
 
 /// Version 4. The library's own depends on the system's clock, and on the others that this process has made.
@@ -302,6 +235,18 @@ fn random_uuid() -> String {
     format!("{high:016x}{low:016x}")
 }
 
-fn purpose(batch: &Batch) -> Purpose {
+pub fn reject(batch: &Batch, mut reasons: Reasons) -> Vec<Rejection> {
+    reasons.sort();
+    reasons.into_iter().map(|(index, reason)| batch.rows[index].reject(STEP, "Iceberg.MalformedData", reason)).collect()
+}
+
+pub fn require_published(outcome: Recovered) -> Result<(), Stall> {
+    match outcome {
+        Recovered::Published => Ok(()),
+        Recovered::Lost => Err(Stall("a batch's files are gone, or its table has gone back".into())),
+    }
+}
+
+pub fn purpose(batch: &Batch) -> Purpose {
     Purpose::Batch { pass: batch.id.pass, id: batch.id.to_string() }
 }

@@ -10,9 +10,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use braid_env::time::{sleep, wall_ms};
+use braid_env::time::wall_ms;
 use prost::Message;
 
 use super::catalog::Table;
@@ -25,9 +24,6 @@ use crate::sinks::Recovered;
 use crate::sinks::files::store::concurrently;
 use crate::stall::Stall;
 
-/// How long after the beginning of an interval a commit waits for other shards.
-const GATHER_MS_MAX: u64 = 1_000;
-const GATHER_POLL: Duration = Duration::from_millis(50);
 /// Another tool's clean-up may have taken the files of an older batch for orphans.
 const TRUSTED_MS: u64 = 60_000;
 
@@ -54,7 +50,7 @@ struct Decided {
 impl IcebergSink {
     pub(super) async fn publish(&self, batch: BatchId) -> Result<Recovered, Stall> {
         let has_batch = |table: Option<Arc<Table>>| table.is_some_and(|table| table.positions.has(batch));
-        self.gather().await?;
+        self.gathering.wait(&*self.leases).await?;
         let _turn = self.committing.lock().await;
         if has_batch(self.cached()) {
             return Ok(Recovered::Published);
@@ -74,7 +70,7 @@ impl IcebergSink {
                 // Another worker may just have committed it, and removed its manifest.
                 return Ok(if has_batch(self.load().await?) { Recovered::Published } else { Recovered::Lost });
             }
-            let positions = self.advance(&base, &shards, &decided);
+            let positions = self.advance(&base, &shards, &decided).to_properties(&self.context);
             let oldest_arrival_ms = decided.iter().map(|batch| batch.oldest_arrival_ms).min();
             let (mut manifests, files): (Vec<_>, _) =
                 decided.into_iter().map(|Decided { id, manifest, files, .. }| ((id, manifest), files)).unzip();
@@ -98,27 +94,6 @@ impl IcebergSink {
             check_claim(table.as_deref(), pass, &BatchId::shard_prefix(*replay, pass, *index), progress.loaded)?;
         }
         Ok(table)
-    }
-
-    /// Waits for the shards that have cut their batches at the same time. A batch that was cut by its size waits for none.
-    async fn gather(&self) -> Result<(), Stall> {
-        let is_early = || {
-            wall_ms().checked_rem(self.interval_ms).is_some_and(|ms| ms < GATHER_MS_MAX.min(self.interval_ms * 3 / 4))
-        };
-        let is_writing =
-            |shard: &ShardProgress| shard.progress.pending.as_ref().is_some_and(|pending| pending.decision.is_none());
-        // One shard of each worker watches for all.
-        let Ok(_watching) = self.gathering.try_write() else {
-            drop(self.gathering.read().await);
-            return Ok(());
-        };
-        while is_early() {
-            sleep(GATHER_POLL).await;
-            if !self.leases.read().await?.iter().any(is_writing) {
-                break;
-            }
-        }
-        Ok(())
     }
 
     /// The shard's batch, if it can be committed to this state of the table.

@@ -8,7 +8,7 @@ use iceberg::spec::{MAIN_BRANCH, ManifestContentType, ManifestFile, ManifestStat
 use super::IcebergSink;
 use super::catalog::Table;
 use super::compaction::take_tier;
-use super::positions::{OLDEST_ARRIVAL, Positions};
+use super::positions::OLDEST_ARRIVAL;
 use super::storage::{Entries, FileName, METADATA, Purpose};
 use crate::stall::Stall;
 
@@ -27,7 +27,7 @@ impl IcebergSink {
     pub(super) async fn commit_snapshot(
         &self,
         base: &Table,
-        positions: Positions,
+        mut properties: HashMap<String, String>,
         mut contents: Vec<Entries>,
         removed: &Removed,
         oldest_arrival_ms: Option<u64>,
@@ -73,10 +73,8 @@ impl IcebergSink {
             );
         }
         self.storage.write_manifest_list(&snapshot, [manifests, kept].concat()).await?;
-        let update = base
-            .update()
-            .set_branch_snapshot(snapshot, MAIN_BRANCH)?
-            .set_properties(positions.to_properties(&self.context))?;
+        properties.extend(self.settings.confirm_partitions(&base.metadata));
+        let update = base.update().set_branch_snapshot(snapshot, MAIN_BRANCH)?.set_properties(properties)?;
         self.catalog.commit(base, update.build()?).await
     }
 

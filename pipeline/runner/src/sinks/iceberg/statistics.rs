@@ -65,6 +65,9 @@ fn bounds(chunks: &[&ColumnChunkMetaData], data_type: &PrimitiveType) -> Option<
             all.push(Datum::try_from_bytes(bytes?, data_type.clone()).ok()?);
         }
     }
+    if all.iter().any(Datum::is_nan) {
+        return None;
+    }
     all.sort_by(|left, right| left.partial_cmp(right).expect("they have one type"));
     all.first().cloned().zip(all.pop())
 }

@@ -30,6 +30,8 @@ pub struct Storage {
     pub store: Arc<Store>,
     /// The delivery's URL as Iceberg spells it: not percent-encoded, and without a final slash.
     pub location: String,
+    /// Of a new table within that URL, with a slash after each part. Empty unless the delivery has several tables.
+    pub folder: String,
 }
 
 /// `braid_WRITER_PURPOSE_SCHEMA_NONCE.EXTENSION`. A stored format.
@@ -67,7 +69,13 @@ impl Storage {
         Ok(Storage {
             store: Arc::new(store),
             location: percent_decode_str(url.as_str().trim_end_matches('/')).decode_utf8_lossy().into(),
+            folder: String::new(),
         })
+    }
+
+    /// Where a new table is created, unless its catalog chooses.
+    pub fn table_location(&self) -> String {
+        format!("{}/{}", self.location, self.folder).trim_end_matches('/').to_owned()
     }
 
     /// Uses the permissions that loading a table does not need.
@@ -167,6 +175,12 @@ impl Storage {
 }
 
 impl Entries {
+    /// For files that were written with the table's current schema and partitions.
+    pub fn new(Table { metadata, .. }: &Table, entries: Vec<ManifestEntry>) -> Entries {
+        let spec = (**metadata.default_partition_spec()).clone();
+        Entries { schema: metadata.current_schema().clone(), spec, entries }
+    }
+
     pub fn parse(avro: &[u8]) -> Result<Entries, Stall> {
         let (entries, metadata) = Manifest::parse_avro(avro)?.into_parts();
         Ok(Entries {
@@ -189,9 +203,10 @@ impl FileName {
 
     /// A path that was never used.
     pub fn path(&self, table: &Table, directory: &str) -> String {
-        let (location, extension) = (table.metadata.location(), if directory == DATA { "parquet" } else { "avro" });
+        let extension = if directory == DATA { "parquet" } else { "avro" };
         format!(
-            "{location}/{directory}/{}{}_{}_{:016x}.{extension}",
+            "{}/{}{}_{}_{:016x}.{extension}",
+            table.directory(directory),
             FileName::prefix(table),
             self.purpose,
             self.schema_id,

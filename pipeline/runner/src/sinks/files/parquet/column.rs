@@ -4,12 +4,14 @@ use std::iter::repeat_n;
 
 use braid_schema::Scalar;
 use braid_schema::decimal::Decimal;
-use braid_schema::freeze::{EXACT_INTEGERS, convert};
+use braid_schema::freeze::EXACT_INTEGERS;
 use braid_schema::json;
 use bytes::Bytes;
 use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
 use parquet::data_type::{ByteArray, DataType};
 use parquet::errors::Result as ParquetResult;
+
+use super::dialect::Dialect;
 
 /// How many entries are unpacked for the library at a time.
 const CHUNK_ENTRIES: usize = 1_024;
@@ -17,6 +19,7 @@ const CHUNK_ENTRIES: usize = 1_024;
 pub struct Column {
     pub path: String,
     scalar: Scalar,
+    dialect: Dialect,
     /// Whether a fraction may lose digits.
     may_round: bool,
     /// The definition level of an entry that has a value.
@@ -36,13 +39,23 @@ struct Run {
 }
 
 impl Column {
-    pub fn new(path: String, scalar: Scalar, may_round: bool, defined: u8) -> Column {
-        Column { path, scalar, may_round, defined, rows: 0, levels: Vec::new(), values: Vec::new(), text: Vec::new() }
+    pub fn new(path: String, scalar: Scalar, dialect: Dialect, may_round: bool, defined: u8) -> Column {
+        Column {
+            path,
+            scalar,
+            dialect,
+            may_round,
+            defined,
+            rows: 0,
+            levels: Vec::new(),
+            values: Vec::new(),
+            text: Vec::new(),
+        }
     }
 
     /// Leaves the column empty.
     pub fn take(&mut self) -> Column {
-        std::mem::replace(self, Column::new(self.path.clone(), self.scalar, self.may_round, self.defined))
+        std::mem::replace(self, Column::new(self.path.clone(), self.scalar, self.dialect, self.may_round, self.defined))
     }
 
     pub fn bytes(&self) -> usize {
@@ -85,7 +98,7 @@ impl Column {
             let bytes = unscaled.ok_or("no number of that precision and scale")?.to_be_bytes();
             self.push_bytes(&bytes[bytes.len() - decimal_bytes(precision)..], repetition);
         } else if self.scalar != Scalar::Json {
-            self.values.push(convert(self.scalar, value, self.may_round)?);
+            self.values.push(self.dialect.convert(self.scalar, value, self.may_round)?);
             self.push_levels(self.defined, repetition);
         } else if json::has_lone_surrogate(value) {
             return Err("text with half of a surrogate pair");

@@ -6,6 +6,7 @@
 //! Each JSON document of a record is a row. If one doesn't fit, the whole record fails, so its replay repeats no row.
 
 mod column;
+pub mod dialect;
 pub mod file;
 pub mod infer;
 pub mod rules;

@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use braid_pipeline::{Files, KeyRenaming};
 use braid_schema::{Field, Scalar, Schema, Type};
 
+use super::dialect::Dialect;
 use super::shred::{element_path, member_path};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Rules {
+    pub dialect: Dialect,
     lowercase: bool,
     dots_to_underscores: bool,
     /// Both sides are [folded](Rules::fold).

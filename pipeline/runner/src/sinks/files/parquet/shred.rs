@@ -174,7 +174,8 @@ impl Output<'_> {
         let first = self.columns.len();
         let shape = match data_type {
             Type::Scalar(scalar) => {
-                self.columns.push(Column::new(path.clone(), *scalar, self.rules.may_round(&path), null_level + 1));
+                let may_round = self.rules.may_round(&path);
+                self.columns.push(Column::new(path.clone(), *scalar, self.rules.dialect, may_round, null_level + 1));
                 Shape::Scalar(*scalar)
             }
             Type::Array(element) => {
@@ -182,7 +183,7 @@ impl Output<'_> {
                 Shape::Array { element: Box::new(element), depth: depth + 1 }
             }
             Type::Map(element) => {
-                self.columns.push(Column::new(path.clone(), Scalar::String, false, null_level + 2));
+                self.columns.push(Column::new(path.clone(), Scalar::String, self.rules.dialect, false, null_level + 2));
                 let element = self.add_node(element_path(&path), element, null_level + 2, depth + 1);
                 Shape::Map { element: Box::new(element), depth: depth + 1 }
             }

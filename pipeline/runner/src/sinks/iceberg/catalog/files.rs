@@ -2,6 +2,8 @@
 //!
 //! Invariant: the highest N is current. A frozen worker may create a lower one again after it was removed, which changes nothing.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use iceberg::spec::{TableMetadata, TableMetadataBuildResult};
@@ -21,7 +23,8 @@ const EXTENSION: &str = "metadata.json";
 
 pub struct MetadataFiles {
     storage: Storage,
-    probed: OnceCell<()>,
+    /// The tables of a delivery share it.
+    probed: Arc<OnceCell<()>>,
 }
 
 pub fn key(version: u64) -> String {
@@ -46,27 +49,27 @@ impl Catalog for MetadataFiles {
 
     /// Also finishes the last commit, whose writer may have died.
     async fn load(&self) -> Result<Option<Stored>, Stall> {
-        let store = &self.storage.store;
+        let Storage { store, folder, .. } = &self.storage;
+        let hint_key = format!("{folder}{HINT}");
+        let directory = format!("{folder}{METADATA}");
         for _ in 0..COMMIT_ATTEMPTS_MAX {
             // Before the listing, so that a hint which differs from it is an old one.
-            let (hint, names) = (store.get(HINT).await?, store.list(METADATA, "v").await?);
+            let (hint, names) = (store.get(&hint_key).await?, store.list(&directory, "v").await?);
             let complete = names.iter().filter(|name| name.ends_with(EXTENSION));
             let Some(version) = complete.filter_map(|name| number(name)).max() else { return Ok(None) };
             if hint.as_deref().map(<[u8]>::trim_ascii) != Some(version.to_string().as_bytes()) {
                 // This may overtake a newer hint, so look again.
-                store.put_atomically(HINT, version.to_string().into(), IfExists::Replace).await?;
+                store.put_atomically(&hint_key, version.to_string().into(), IfExists::Replace).await?;
                 continue;
             }
-            let json = store
-                .get(&key(version))
-                .await?
-                .ok_or_else(|| Stall(format!("{} is gone, or compressed", key(version))))?;
+            let current = format!("{folder}{}", key(version));
+            let json = store.get(&current).await?.ok_or_else(|| Stall(format!("{current} is gone, or compressed")))?;
             let metadata: Value = serde_json::from_slice(&json).map_err(malformed)?;
             if metadata["properties"][DELETE_OLD_METADATA] == "true" {
                 let oldest = version.saturating_sub(metadata["metadata-log"].as_array().map_or(0, Vec::len) as u64);
                 for name in &names {
                     if number(name).is_some_and(|number| number < oldest) {
-                        store.delete(&format!("{METADATA}/{name}")).await?;
+                        store.delete(&format!("{directory}/{name}")).await?;
                     }
                 }
             }
@@ -76,14 +79,8 @@ impl Catalog for MetadataFiles {
     }
 
     async fn create(&self, metadata: &TableMetadata) -> Result<(), Stall> {
-        if self
-            .storage
-            .store
-            .list(METADATA, "")
-            .await?
-            .iter()
-            .any(|name| name.contains(EXTENSION) && number(name).is_none())
-        {
+        let names = self.storage.store.list(&format!("{}{METADATA}", self.storage.folder), "").await?;
+        if names.iter().any(|name| name.contains(EXTENSION) && number(name).is_none()) {
             return Err(Stall("a catalog manages the table at this URL: create the delivery with --catalog".into()));
         }
         self.put(1, metadata).await
@@ -95,14 +92,15 @@ impl Catalog for MetadataFiles {
 }
 
 impl MetadataFiles {
-    pub fn new(storage: Storage) -> MetadataFiles {
-        MetadataFiles { storage, probed: OnceCell::new() }
+    pub fn new(storage: Storage, probed: Arc<OnceCell<()>>) -> MetadataFiles {
+        MetadataFiles { storage, probed }
     }
 
     async fn put(&self, version: u64, metadata: &TableMetadata) -> Result<(), Stall> {
         self.check().await?;
         let json = serde_json::to_vec(metadata).map_err(malformed)?;
-        self.storage.store.put_atomically(&key(version), json.into(), IfExists::Fail).await.map(drop)
+        let key = format!("{}{}", self.storage.folder, key(version));
+        self.storage.store.put_atomically(&key, json.into(), IfExists::Fail).await.map(drop)
     }
 }
 

@@ -2,11 +2,13 @@
 //!
 //! The catalog can't redirect the worker: the addresses and credentials in its responses are not used.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use braid_pipeline::Iceberg;
 use http::StatusCode;
-use iceberg::TableRequirement;
 use iceberg::spec::{MAIN_BRANCH, TableMetadata, TableMetadataBuildResult};
+use iceberg::{TableRequirement, TableUpdate};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
@@ -20,10 +22,15 @@ use crate::stall::Stall;
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
 pub struct Rest {
-    server: Box<dyn CatalogServer>,
-    warehouse: String,
+    client: Arc<Client>,
     namespace: Vec<String>,
     name: String,
+}
+
+/// The tables of a delivery share it.
+pub struct Client {
+    server: Box<dyn CatalogServer>,
+    warehouse: String,
     /// The path of the namespaces, with the prefix that the server asks for.
     namespaces: OnceCell<String>,
 }
@@ -31,11 +38,11 @@ pub struct Rest {
 #[async_trait]
 impl Catalog for Rest {
     async fn check(&self) -> Result<(), Stall> {
-        self.namespaces().await.map(drop)
+        self.client.namespaces().await.map(drop)
     }
 
     async fn load(&self) -> Result<Option<Stored>, Stall> {
-        let response = self.call(&self.table().await?, None, &[StatusCode::NOT_FOUND]).await?;
+        let response = self.client.call(&self.table().await?, None, &[StatusCode::NOT_FOUND]).await?;
         Ok(response.map(|mut response| Stored {
             metadata: response.get_mut("metadata").map(Value::take).unwrap_or_default(),
             version: None,
@@ -52,10 +59,14 @@ impl Catalog for Rest {
             "partition-spec": **metadata.default_partition_spec(),
             "properties": properties,
         });
-        // A user who may create only tables is refused here even if the namespace exists.
-        let namespace = json!({ "namespace": self.namespace });
-        self.call(self.namespaces().await?, Some(namespace), &[StatusCode::CONFLICT, StatusCode::FORBIDDEN]).await?;
-        self.call(&self.tables().await?, Some(table), &[StatusCode::CONFLICT]).await.map(drop)
+        // Polaris creates a namespace only within one that exists.
+        for depth in 1..=self.namespace.len() {
+            let namespace = json!({ "namespace": self.namespace[..depth] });
+            // A user who may create only tables is refused here even if the namespace exists.
+            let expected = [StatusCode::CONFLICT, StatusCode::FORBIDDEN];
+            self.client.call(self.client.namespaces().await?, Some(namespace), &expected).await?;
+        }
+        self.client.call(&self.tables().await?, Some(table), &[StatusCode::CONFLICT]).await.map(drop)
     }
 
     async fn commit(&self, Table { metadata, .. }: &Table, update: TableMetadataBuildResult) -> Result<(), Stall> {
@@ -70,19 +81,33 @@ impl Catalog for Rest {
             TableRequirement::DefaultSpecIdMatch { default_spec_id: metadata.default_partition_spec_id() },
         ];
         let identifier = json!({ "namespace": self.namespace, "name": self.name });
-        let request = json!({ "identifier": identifier, "requirements": requirements, "updates": update.changes });
-        self.call(&self.table().await?, Some(request), &[StatusCode::CONFLICT]).await.map(drop)
+        let updates = Vec::from_iter(update.changes.into_iter().flat_map(|change| split_removal(metadata, change)));
+        let request = json!({ "identifier": identifier, "requirements": requirements, "updates": updates });
+        self.client.call(&self.table().await?, Some(request), &[StatusCode::CONFLICT]).await.map(drop)
     }
 }
 
 impl Rest {
-    pub fn new(context: &Context, spec: &Iceberg) -> Result<Rest, Stall> {
-        let (namespace, name) = spec.table.rsplit_once('.').unwrap_or_default();
-        Ok(Rest {
-            server: context.worker.open_catalog(&spec.catalog, &context.secrets)?,
+    /// `table` has dots between its namespaces and its name.
+    pub fn new(client: Arc<Client>, table: &str) -> Rest {
+        let (namespace, name) = table.rsplit_once('.').unwrap_or_default();
+        Rest { client, namespace: namespace.split('.').map(str::to_owned).collect(), name: name.to_owned() }
+    }
+
+    async fn tables(&self) -> Result<String, Stall> {
+        Ok(format!("{}/{}/tables", self.client.namespaces().await?, encode(&self.namespace.join("\u{1f}"))))
+    }
+
+    async fn table(&self) -> Result<String, Stall> {
+        Ok(format!("{}/{}", self.tables().await?, encode(&self.name)))
+    }
+}
+
+impl Client {
+    pub fn new(context: &Context, spec: &Iceberg) -> Result<Client, Stall> {
+        Ok(Client {
+            server: context.worker.open_catalog(spec, &context.secrets)?,
             warehouse: spec.warehouse.clone(),
-            namespace: namespace.split('.').map(str::to_owned).collect(),
-            name: name.to_owned(),
             namespaces: OnceCell::new(),
         })
     }
@@ -101,14 +126,6 @@ impl Rest {
         self.namespaces.get_or_try_init(ask).await
     }
 
-    async fn tables(&self) -> Result<String, Stall> {
-        Ok(format!("{}/{}/tables", self.namespaces().await?, encode(&self.namespace.join("\u{1f}"))))
-    }
-
-    async fn table(&self) -> Result<String, Stall> {
-        Ok(format!("{}/{}", self.tables().await?, encode(&self.name)))
-    }
-
     /// A POST if there is a body. `None` for one of the `expected` errors.
     async fn call(&self, path: &str, body: Option<Value>, expected: &[StatusCode]) -> Result<Option<Value>, Stall> {
         let (status, json) = self.server.call(path, body).await?;
@@ -121,6 +138,13 @@ impl Rest {
             excerpt(json["error"]["message"].as_str().unwrap_or("no reason given"))
         )))
     }
+}
+
+/// Older catalogs of Iceberg Java refuse several ids in one `remove-snapshots`.
+fn split_removal(metadata: &TableMetadata, change: TableUpdate) -> Vec<TableUpdate> {
+    let TableUpdate::RemoveSnapshots { mut snapshot_ids } = change else { return vec![change] };
+    snapshot_ids.sort_by_key(|id| metadata.snapshot_by_id(*id).map(|snapshot| snapshot.sequence_number()));
+    snapshot_ids.into_iter().map(|id| TableUpdate::RemoveSnapshots { snapshot_ids: vec![id] }).collect()
 }
 
 fn encode(text: &str) -> String {

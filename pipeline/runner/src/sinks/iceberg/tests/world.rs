@@ -19,9 +19,10 @@ use crate::runner::commit::{Advance, Committer, Cut, Failures, Ledger};
 use crate::runner::pipeline::Pipeline;
 use crate::sinks::CatalogServer;
 use crate::sinks::files::store::{Location, Store, Volume};
-use crate::sinks::iceberg::catalog::hash;
+use crate::sinks::iceberg::catalog::{Catalogs, hash};
+use crate::sinks::iceberg::settings::Settings;
 use crate::sinks::iceberg::storage::Storage;
-use crate::sinks::iceberg::{IcebergSink, Leases, ShardProgress};
+use crate::sinks::iceberg::{IcebergSink, Leases, ShardProgress, Site};
 use crate::stall::Stall;
 use crate::testing;
 
@@ -86,7 +87,7 @@ impl Platform for Machine {
         unreachable!("each worker gets its link as its store")
     }
 
-    fn open_catalog(&self, _: &str, _: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
+    fn open_catalog(&self, _: &Iceberg, _: &Secrets) -> Result<Box<dyn CatalogServer>, Stall> {
         unreachable!("the table has no catalog server")
     }
 }
@@ -95,11 +96,14 @@ impl Worker {
     /// It keeps no old snapshot, so that the clean-up is as dangerous as it can be.
     pub fn new(context: &Context, world: &Arc<Mutex<World>>, fault: Fault) -> Worker {
         let link = Arc::new(Link { world: world.clone(), fault, calls: 0.into(), is_frozen: Default::default() });
-        let iceberg = Some(Box::new(Iceberg { keep_snapshots_ms: Some(0), ..Iceberg::default() }));
-        let spec = Files { format: Format::Parquet.into(), iceberg, ..Files::default() };
+        let table = Iceberg { keep_snapshots_ms: Some(0), ..Iceberg::default() };
+        let files = Files { format: Format::Parquet.into(), ..Files::default() };
+        let settings = Arc::new(Settings::new(&context.uid, &files, &table).unwrap());
         let store = Store::new(link.clone(), Volume::Server("memory".into()), 1_024, "s3://lake".into());
-        let storage = Storage { store: Arc::new(store), location: "s3://lake".into() };
-        let sink = IcebergSink::new(context, &spec, 0, link.clone(), storage).unwrap();
+        let storage = Storage { store: Arc::new(store), location: "s3://lake".into(), folder: String::new() };
+        let catalog = Catalogs::new(context, &table).unwrap().table("", &storage);
+        let site = Site { storage, catalog, leases: link.clone() };
+        let sink = IcebergSink::new(context, &table, settings, site, Some(0));
         Worker { link, pipeline: Pipeline::to_sink(sink.clone()), sink }
     }
 

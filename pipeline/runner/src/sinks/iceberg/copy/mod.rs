@@ -1,0 +1,224 @@
+//! A database copy: one typed table of changes for each table of a source.
+//!
+//! Each table has its own [`IcebergSink`], with its own positions. A batch is published once all its tables have it. If only some
+//! do, the next attempt leaves out the rows that their positions cover.
+//!
+//! | | |
+//! |---|---|
+//! | `changes`, `names` | events to flat rows; where their tables are |
+//! | `plan` | what a table must become, by `layout` and `progress` |
+//! | `table` | carries a plan out |
+//! | `receipts` | the receipts of many tables in one lease |
+
+mod changes;
+mod layout;
+mod maintenance;
+mod names;
+mod plan;
+mod progress;
+mod receipts;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use async_trait::async_trait;
+use braid_pipeline::{Delivery, Files, Iceberg, TableName};
+use tokio::sync::Semaphore;
+
+use self::changes::{Change, OWN_COLUMNS, Sorted};
+pub use self::progress::CopyProgress;
+use self::receipts::{Index, Receipts, TableLeases};
+use self::table::CopiedTable;
+use super::catalog::{Catalogs, hash};
+use super::gathering::Gathering;
+use super::prepare::{reject, require_published};
+use super::settings::Settings;
+use super::storage::Storage;
+use super::{IcebergSink, Site};
+use crate::batch::{Attempt, Batch, BatchId};
+use crate::context::Context;
+use crate::sinks::files::parquet::dialect::Dialect;
+use crate::sinks::files::store::{IfExists, concurrently};
+use crate::sinks::{Leases, Prepared, Recovered, Sink, Transaction};
+use crate::stall::Stall;
+
+/// Tables in progress for all shards. Each has its metadata, its rows and an encoded file in memory.
+const TABLES_AT_ONCE: usize = 8;
+
+pub struct IcebergCopy {
+    this: Weak<IcebergCopy>,
+    context: Context,
+    /// The source's name.
+    source: String,
+    spec: Iceberg,
+    settings: Arc<Settings>,
+    storage: Storage,
+    catalogs: Catalogs,
+    receipts: Arc<Receipts>,
+    gathering: Gathering,
+    /// Those that the registry lists. It has a file for each, so that the maintenance finds idle tables after a restart.
+    tables: Mutex<BTreeMap<TableName, Arc<CopiedTable>>>,
+    has_read_registry: AtomicBool,
+    turns: Semaphore,
+}
+
+#[async_trait]
+impl Sink for IcebergCopy {
+    async fn check(&self) -> Result<(), Stall> {
+        self.storage.check(&self.context.uid).await?;
+        self.catalogs.table(&self.spec.table, &self.storage).check().await
+    }
+
+    async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
+        let source = self.source.clone();
+        let rows = batch.rows.clone();
+        let Sorted { tables, rejected, filtered } =
+            self.context.worker.compute(move || changes::sort(&source, &rows)).await;
+        let mut all = Prepared { rejected: reject(batch, rejected), filtered, transaction: None };
+        let mut index = Index::new();
+        for (name, prepared) in concurrently(tables, |(name, changes)| self.prepare_table(batch, name, changes)).await?
+        {
+            all.rejected.extend(prepared.rejected);
+            all.filtered += prepared.filtered;
+            index.extend(prepared.transaction.map(|transaction| (name, transaction.receipt)));
+        }
+        all.rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
+        if !index.is_empty() {
+            let id = batch.id;
+            let receipt = self.receipts.write(id, &index).await?;
+            let copy = self.this.upgrade().expect("the caller has the sink");
+            let publish = async move { require_published(copy.publish(id, &index).await?) };
+            all.transaction = Some(Transaction { receipt, publish: Box::pin(publish) });
+        }
+        Ok(all)
+    }
+
+    async fn recover(&self, batch: BatchId, _attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
+        let Some(receipt) = receipt else { return Ok(Recovered::Lost) };
+        match self.receipts.read(receipt).await? {
+            Some(index) => self.publish(batch, &index).await,
+            None => Ok(Recovered::Lost),
+        }
+    }
+
+    async fn sweep(&self, _leases: &dyn Leases) -> Result<(), Stall> {
+        self.receipts.sweep().await
+    }
+}
+
+impl IcebergCopy {
+    /// Does no network I/O.
+    pub fn open(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Result<Arc<IcebergCopy>, Stall> {
+        let (files, tables) = spec.iceberg().expect("the caller has chosen this sink by it");
+        let mut settings = Settings::new(&context.uid, &Files { schema: OWN_COLUMNS.into(), ..files.clone() }, tables)?;
+        settings.rules.dialect = Dialect::Postgres;
+        let storage = Storage::open(context, files)?;
+        let catalogs = Catalogs::new(context, tables)?;
+        Ok(Arc::new_cyclic(|this| IcebergCopy {
+            this: this.clone(),
+            context: context.clone(),
+            source: spec.copy.as_ref().expect("the caller has chosen this sink by it").source.clone(),
+            spec: tables.clone(),
+            settings: Arc::new(settings),
+            receipts: Arc::new(Receipts::new(context, storage.store.clone(), leases)),
+            storage,
+            catalogs,
+            gathering: Gathering::new(spec.interval_ms()),
+            tables: Mutex::default(),
+            has_read_registry: false.into(),
+            turns: Semaphore::new(TABLES_AT_ONCE),
+        }))
+    }
+
+    /// Of each table, as this worker has last seen it. `None` until it has read the registry.
+    pub fn progress(&self) -> Option<BTreeMap<TableName, CopyProgress>> {
+        let progress = |(name, table): (TableName, Arc<CopiedTable>)| (name, table.progress().unwrap_or_default());
+        self.has_read_registry.load(Ordering::Relaxed).then(|| self.known_tables().into_iter().map(progress).collect())
+    }
+
+    /// Marks these generations as complete, or as missed. Call it after all shards have passed the records that the stream had
+    /// when [`progress`](IcebergCopy::progress) returned them.
+    pub async fn conclude(&self, awaited: BTreeMap<TableName, CopyProgress>) -> Result<(), Stall> {
+        let conclude = |(name, progress): (TableName, CopyProgress)| async move {
+            let _turn = self.turns.acquire().await.expect("never closed");
+            Ok(self.table(&name).conclude(&progress).await.map_err(|stall| naming(&name, stall)))
+        };
+        // One table's error must not hold up the others.
+        concurrently(awaited, conclude).await?.into_iter().collect()
+    }
+
+    async fn prepare_table(
+        &self,
+        batch: &Batch,
+        name: TableName,
+        changes: Vec<Change>,
+    ) -> Result<(TableName, Prepared), Stall> {
+        let _turn = self.turns.acquire().await.expect("never closed");
+        if !self.tables.lock().expect("no holder panics").contains_key(&name) {
+            let key = format!("{}/{}", self.registry(), registry_name(&name));
+            let content = serde_json::to_vec(&(&name.schema, &name.table)).expect("both are strings");
+            self.storage.store.put_atomically(&key, content.into(), IfExists::Replace).await?;
+        }
+        let prepared = self.table(&name).prepare(batch, changes).await.map_err(|stall| naming(&name, stall))?;
+        Ok((name, prepared))
+    }
+
+    /// Settles every table even if one has lost its part. Otherwise a frozen worker could still commit the others, after the next
+    /// attempt has failed one of their rows.
+    async fn publish(&self, batch: BatchId, index: &Index) -> Result<Recovered, Stall> {
+        self.gathering.wait(&*self.receipts.leases).await?;
+        let publish = |name: TableName| async move {
+            let _turn = self.turns.acquire().await.expect("never closed");
+            self.table(&name).sink.publish(batch).await.map_err(|stall| naming(&name, stall))
+        };
+        let outcomes = concurrently(Vec::from_iter(index.keys().cloned()), publish).await?;
+        Ok(if outcomes.contains(&Recovered::Lost) { Recovered::Lost } else { Recovered::Published })
+    }
+
+    /// Opens the tables that other workers have registered.
+    async fn discover(&self) -> Result<(), Stall> {
+        let known = BTreeSet::from_iter(self.known_tables().keys().map(registry_name));
+        let registry = self.registry();
+        for file in self.storage.store.list(&registry, "").await? {
+            if known.contains(&file) || u64::from_str_radix(&file, 16).is_err() {
+                continue;
+            }
+            let Some(content) = self.storage.store.get(&format!("{registry}/{file}")).await? else { continue };
+            let (schema, table) = serde_json::from_slice(&content)
+                .map_err(|error| Stall::caused_by(format!("{registry}/{file} is malformed"), &error))?;
+            self.table(&TableName { schema, table });
+        }
+        self.has_read_registry.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn table(&self, name: &TableName) -> Arc<CopiedTable> {
+        let open = || {
+            let storage = Storage { folder: names::folder(name), ..self.storage.clone() };
+            let catalog = self.catalogs.table(&names::in_catalog(&self.spec.table, name), &storage);
+            let leases = Arc::new(TableLeases { receipts: self.receipts.clone(), name: name.clone() });
+            let site = Site { storage, catalog, leases };
+            Arc::new(CopiedTable::new(IcebergSink::new(&self.context, &self.spec, self.settings.clone(), site, None)))
+        };
+        self.tables.lock().expect("no holder panics").entry(name.clone()).or_insert_with(open).clone()
+    }
+
+    fn known_tables(&self) -> BTreeMap<TableName, Arc<CopiedTable>> {
+        self.tables.lock().expect("no holder panics").clone()
+    }
+
+    fn registry(&self) -> String {
+        format!("_braid/{}/tables", self.context.uid)
+    }
+}
+
+/// A stored format. The file has the schema's and the table's name, as a JSON array.
+fn registry_name(name: &TableName) -> String {
+    format!("{:016x}", hash(&names::folder(name)))
+}
+
+fn naming(name: &TableName, Stall(reason): Stall) -> Stall {
+    Stall(format!("{name}: {reason}"))
+}
