@@ -12,13 +12,17 @@ def load(location, properties=None):
     return StaticTable.from_metadata(str(location), properties or {})
 
 
-def query(location, sql):
-    """The table's name is `lake`."""
+def connect():
     database = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
     database.execute("SET enable_progress_bar = false; SET TimeZone = UTC")
     for name in "avro", "iceberg":
         database.load_extension(str(next(files(f"duckdb_extension_{name}").rglob("*.duckdb_extension"))))
-    return database.execute(f"WITH lake AS (FROM iceberg_scan(?)) {sql}", [str(location)]).to_arrow_table()
+    return database
+
+
+def query(location, sql):
+    """The table's name is `lake`."""
+    return connect().execute(f"WITH lake AS (FROM iceberg_scan(?)) {sql}", [str(location)]).to_arrow_table()
 
 
 def ids(location):

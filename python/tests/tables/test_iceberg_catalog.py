@@ -10,7 +10,10 @@ from copies import deliver, expect, expect_processed, expect_waiting
 from lakes import has_merged_files, history_ids, ids
 from pipelines import put
 from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownException
-from rest_catalog import TOKEN, RestCatalog
+from pyiceberg.table.update import RemoveSnapshotRefUpdate
+from pyiceberg.transforms import IdentityTransform
+from pyiceberg.types import FloatType, UUIDType
+from rest_catalog import CLIENT, TOKEN, RestCatalog
 
 
 @pytest.fixture
@@ -123,3 +126,122 @@ def test_a_rollback_stops_the_delivery_until_a_reset(cli, stream, append):
     cli("delivery", "reset", "lake", "--to", oldest, "--yes")
     put(stream, [{"id": 3}])
     expect(lambda: ids(table.refresh().metadata_location), [0, 1, 2, 3])
+
+
+def wait_for_cleanups(table, directory):
+    """Until a whole one has found all snapshots older than a second."""
+    name = table.refresh().current_snapshot().manifest_list.rsplit("/", 1)[1]
+    orphan = directory / name.replace(".avro", "0.avro")
+    for _ in range(3):
+        orphan.touch()
+        wait_for("a cleanup has run", lambda: not orphan.exists())
+
+
+def test_another_engines_partitions_stay_until_the_option_changes(cli, append):
+    def partitions():
+        return [field.name for field in append(ts="2026-02-25T13:20:00Z", site="a").spec().fields]
+
+    for transform in "day", "hour", "day":
+        cli("delivery", "update", "lake", f"--partition-by={transform}(ts)")
+        expect(partitions, [f"ts_{transform}"])
+    append().update_spec().add_field("site", IdentityTransform()).commit()
+    assert [partitions(), partitions()] == [["ts_day", "site"]] * 2
+    assert append(site="b").scan("site = 'b'").plan_files()[0].file.partition[1] == "b"
+    cli("delivery", "update", "lake", "--partition-by=hour(ts)")
+    expect(partitions, ["ts_hour"])
+
+
+def test_comments_and_columns_that_braid_cannot_write_fail_only_records_that_use_them(cli, append):
+    with append(extra={}, name="a", user={"n": 1}).update_schema() as update:
+        update.update_column("extra", doc="Anything").update_column("name", doc="JSON")
+        update.add_column("ratio", FloatType()).move_first("ratio")
+        update.add_column(("user", "token"), UUIDType()).move_first("user.token")
+    append(extra={"a": [1]}, name="b", user={"n": 2, "new": True}, ratio=None, added=3)
+    append(ratio=0.5)
+    table = append(user={"token": "x"})
+    assert table.scan("id = 1").to_arrow().to_pylist() == [
+        {"ratio": None, "id": 1, "extra": '{"a": [1]}', "name": "b", "added": 3}
+        | {"user": {"token": None, "n": 2, "new": True}}
+    ]
+    assert table.schema().find_field("extra").doc == "Anything"
+    first, second = (failure["errorMessage"] for failure in cli("delivery", "errors", "lake"))
+    assert "whose type is float" in first
+    assert "whose type is uuid" in second
+
+
+@pytest.mark.parametrize("rows", [[], [-1]])
+def test_a_table_that_is_replaced_in_place_stops_the_delivery_until_a_reset(cli, catalog, append, rows):
+    table = append()
+    # `CREATE OR REPLACE` keeps the UUID, the properties and the snapshots.
+    catalog.tables.commit_table(table, (), (RemoveSnapshotRefUpdate(ref_name="main"),))
+    for number in rows:
+        table.refresh().append(pa.table({"id": [number]}))
+    expect_waiting(cli, "delivery", "lake", "it was replaced")
+    cli("delivery", "reset", "lake", "--to=trim-horizon", "--yes")
+    expect(lambda: sorted(table.refresh().scan().to_arrow()["id"].to_pylist()), [*rows, 0])
+
+
+def test_another_engines_expiry_is_no_replacement(cli, append):
+    table = append()
+    own = table.current_snapshot().snapshot_id
+    table.append(pa.table({"id": [-1]}))
+    table.maintenance.expire_snapshots().by_id(own).commit()
+    assert ids(append().metadata_location) == [-1, 0, 1]
+
+
+def test_the_tables_own_retention_and_directories_apply(cli, append, tmp_path):
+    def set_properties(**changed):
+        properties = {key.replace("_", "-"): value for key, value in changed.items()}
+        table.refresh().transaction().set_properties(properties).commit_transaction()
+
+    table, lake = append(), tmp_path / "lake"
+    set_properties(**{"write.data.path": (lake / "files").as_uri(), "history.expire.max_snapshot_age_ms": "3600000"})
+    for _ in range(4):
+        append()
+    assert [len(list((lake / name).glob("*.parquet"))) for name in ("data", "files")] == [1, 4]
+    cli("delivery", "update", "lake", "--keep-snapshots=1s")
+    wait_for_cleanups(table, lake / "files")
+    history = history_ids(table.refresh())
+    assert len(history) == 5
+    set_properties(**{"history.expire.max_snapshot_age_ms": "1", "history.expire.min_snapshots_to_keep": "3"})
+    wait_for_cleanups(table, lake / "metadata")
+    assert history_ids(table.refresh()) == history[2:]
+    set_properties(**{"write.data.path": (tmp_path / "outside").as_uri()})
+    expect(lambda: ids(append().metadata_location)[:6], list(range(6)))
+    assert not (tmp_path / "outside").exists()
+
+
+def test_oauth_tokens_are_renewed_before_they_expire_and_when_they_are_refused(cli, stream, tmp_path, monkeypatch):
+    monkeypatch.setenv("WRONG", "braid:wrong")
+    monkeypatch.setenv("CLIENT", "{client_id}:{client_secret}".format(**CLIENT))
+    with RestCatalog(tmp_path) as catalog:
+        catalog.token_lifetime_s = 1
+        flags = ["--catalog", catalog.url, "--warehouse=main", "--table=a.b.c.clicks", "--oauth-env=WRONG"]
+        deliver(cli, "lake", stream, (tmp_path / "lake").as_uri(), "--format=iceberg", *flags)
+        expect_waiting(cli, "delivery", "lake", "401 Unauthorized: invalid_client")
+        cli("delivery", "update", "lake", "--oauth-env=CLIENT")
+        put(stream, [{"id": 0}])
+        expect_processed(cli, "lake", 1)
+        # The catalog still takes the old ones.
+        wait_for("tokens are renewed", lambda: len(catalog.grants) >= 3)
+        assert set(catalog.grants) == {("/v1/oauth/tokens", "catalog")}
+
+        catalog.token_lifetime_s = 3600
+        cli("delivery", "update", "lake", f"--oauth-url={catalog.url}/realm/token", "--oauth-scope=ROLE:ALL")
+        expect(lambda: catalog.grants[-1], ("/realm/token", "ROLE:ALL"))
+        catalog.tokens = set()
+        put(stream, [{"id": 1}])
+        expect_processed(cli, "lake", 2)
+        assert catalog.grants.count(("/realm/token", "ROLE:ALL")) == 2
+        assert ids(catalog.tables.load_table("a.b.c.clicks").metadata_location) == [0, 1]
+
+
+def test_a_location_that_the_catalog_chooses_must_be_within_the_url(cli, stream, catalog, tmp_path):
+    catalog.chooses_locations = True
+    put(stream, [{"id": 0}])
+    expect_waiting(cli, "delivery", "lake", "with a --to that contains the table's location")
+    cli("delivery", "delete", "lake", "--yes")
+    flags = ["--catalog", catalog.url, "--warehouse=main", "--table=web.clicks", "--token-env=TOKEN"]
+    deliver(cli, "lake", stream, tmp_path.as_uri(), "--format=iceberg", *flags)
+    expect_processed(cli, "lake", 1)
+    assert ids(catalog.tables.load_table("web.clicks").metadata_location) == [0]
