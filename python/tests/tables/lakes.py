@@ -1,5 +1,6 @@
 """Reads an Iceberg table with pyiceberg and with DuckDB. As a program, it prints the ids that both find."""
 
+import functools
 import sys
 from importlib.resources import files
 
@@ -12,12 +13,17 @@ def load(location, properties=None):
     return StaticTable.from_metadata(str(location), properties or {})
 
 
-def connect():
+@functools.cache
+def _database():
+    """Checking the extensions' signatures is slow."""
     database = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
-    database.execute("SET enable_progress_bar = false; SET TimeZone = UTC")
     for name in "avro", "iceberg":
         database.load_extension(str(next(files(f"duckdb_extension_{name}").rglob("*.duckdb_extension"))))
-    return database
+    return database.execute("SET enable_external_file_cache = false")
+
+
+def connect():
+    return _database().cursor().execute("SET enable_progress_bar = false; SET TimeZone = UTC")
 
 
 def query(location, sql):

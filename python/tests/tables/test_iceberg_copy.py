@@ -42,7 +42,7 @@ def view(location, select="*"):
     """The rows of the manual's view. `None` if the table or a column is missing."""
     database = connect()
     with contextlib.suppress(duckdb.Error):
-        database.execute(VIEW.replace("lake/public/orders", str(location)))
+        database.execute(VIEW.replace("VIEW", "TEMPORARY VIEW").replace("lake/public/orders", str(location)))
         return database.execute(f"SELECT {select} FROM orders ORDER BY ALL").fetchall()
 
 
@@ -117,7 +117,7 @@ def test_the_view_has_all_rows_throughout_a_reload_of_one_table(cli, shop, lake,
     start("batch-bytes=1MiB")
     orders = lake / "public/orders"
     expect(lambda: view(orders, "count(*)"), [(20000,)])
-    cli("source", "resolve", "shop", "--reload", "--table=orders", "--yes")
+    cli("source", "resolve", "shop", "--reload", "--table=orders")
 
     def is_reloaded():
         # Both queries read one state of the table.
@@ -236,7 +236,7 @@ def test_a_table_that_differs_stops_alone_and_names_its_reload(cli, shop, stream
     expect_waiting(cli, "delivery", "shop-copy", "braid source resolve shop --reload --table public.wide")
     shop("ALTER TABLE wide " + ", ".join(f"DROP c{number}" for number in range(1, 1000)))
     shop("INSERT INTO wide VALUES (1, 2)")
-    cli("source", "resolve", "shop", "--reload", "--table=public.wide", "--yes")
+    cli("source", "resolve", "shop", "--reload", "--table=public.wide")
     expect_equal(shop, lake, "wide")
     expect(lambda: described(cli)["state"], "running")
 
@@ -244,12 +244,12 @@ def test_a_table_that_differs_stops_alone_and_names_its_reload(cli, shop, stream
     shop("INSERT INTO other VALUES (2)")
     expect_waiting(cli, "delivery", "shop-copy", "public.other: the copy has not got its snapshot")
     assert view(lake / "public/other") == []
-    cli("source", "resolve", "shop", "--reload", "--table=public.other", "--yes")
+    cli("source", "resolve", "shop", "--reload", "--table=public.other")
     expect_equal(shop, lake, "other")
 
     shop("ALTER TABLE orders DROP CONSTRAINT orders_pkey, ADD PRIMARY KEY (item); UPDATE orders SET id = 0")
     expect_waiting(cli, "delivery", "shop-copy", "public.orders: its key has changed")
-    cli("source", "resolve", "shop", "--reload", "--table=public.orders", "--yes")
+    cli("source", "resolve", "shop", "--reload", "--table=public.orders")
     expect_equal(shop, lake, "orders")
     put(stream, [{"id": 1}])
     expect(lambda: [failure["errorCode"] for failure in cli("delivery", "errors", "shop-copy")], ["Iceberg.MalformedData"])
