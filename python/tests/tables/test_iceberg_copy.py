@@ -14,6 +14,7 @@ from manual import ROOT
 from pipelines import put
 from pyiceberg.exceptions import CommitStateUnknownException, NoSuchTableError
 from rest_catalog import TOKEN, RestCatalog
+from servers import Server
 from test_source import LARGE, TYPES
 
 (VIEW,) = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/use/iceberg.md").read_text(), re.DOTALL)
@@ -293,7 +294,7 @@ def test_a_catalog_gets_each_change_once_when_only_some_tables_commit(cli, shop,
 
 
 @pytest.mark.slow
-def test_many_tables_get_each_change_once_while_workers_die(cli, shop, lake, start, workers):
+def test_many_tables_get_each_change_once_while_workers_die(cli, shop, stream, lake, start, workers):
     tables = [f"t{number}" for number in range(200)]
     shop("".join(f"CREATE TABLE {table} (id int PRIMARY KEY); INSERT INTO {table} VALUES (0);" for table in tables))
     start("keep-snapshots=5s")
@@ -306,12 +307,60 @@ def test_many_tables_get_each_change_once_while_workers_die(cli, shop, lake, sta
         with workers.pop(0) as oldest:
             oldest.kill()
         workers.add()
-    # A truncation, a row of the snapshot and 30 inserts.
-    expect(lambda: described(cli)["totals"]["delivered"], 32 * len(tables), 300)
+    expect_equal(shop, lake, *tables)
+    cli("source", "pause", "shop")
+
+    def changes():
+        return [event["source"] for event in events(stream, 1) if event["op"] != "m"]
+
+    wait_for("all are counted", lambda: described(cli)["totals"]["delivered"] == len(changes()))
+    sent = changes()
     for table in tables:
-        operations = load(lake / "public" / table).scan("_op != 'complete'").to_arrow()
-        assert len(set(operations["_number"].to_pylist())) == operations.num_rows == 32
-    expect_equal(shop, lake, *tables[::20])
+        numbers = load(lake / "public" / table).scan("_op != 'complete'").to_arrow()["_number"].to_pylist()
+        assert sorted(numbers) == [change["number"] for change in sent if change["table"] == table]
+
+
+@pytest.mark.slow
+def test_a_copy_on_s3_is_found_again_by_a_new_worker(cli, shop, stream, workers, monkeypatch):
+    def operations():
+        with contextlib.suppress(FileNotFoundError):
+            return sorted(load("s3://lake/shop/public/orders", access).scan().to_arrow()["_op"].to_pylist())
+
+    monkeypatch.setenv("S3_KEY", "braid:secret")
+    shop("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)")
+    with Server("seaweedfs") as server:
+        access = {"s3.endpoint": f"http://{server.address}", "s3.region": "us-east-1"}
+        access |= {"s3.access-key-id": "braid", "s3.secret-access-key": "secret"}
+        options = [f"s3-endpoint=http://{server.address}", "s3-key-env=S3_KEY", "every=200ms", "keep-snapshots=1s"]
+        flags = [f"--copy-option={option}" for option in options]
+        capture(cli, shop, stream, "--table=public.*", "--copy-to=s3://lake/shop", *flags)
+        expect(operations, ["complete", "r", "t"])
+        cli("delivery", "update", "shop-copy", "--keep-snapshots=1h")
+        shop("DELETE FROM orders")
+        expect(operations, ["complete", "d", "r", "t"])
+        workers.stop()
+        workers.add()
+        cli("delivery", "update", "shop-copy", "--keep-snapshots=1s")
+        expect(lambda: len(load("s3://lake/shop/public/orders", access).snapshots()), 1)
+        workers.stop()
+
+
+def test_a_rollback_stops_a_copy_until_a_reset(cli, shop, start, tmp_path, monkeypatch):
+    def rows():
+        with contextlib.suppress(NoSuchTableError):
+            return view(catalog.tables.load_table("shop.public.orders").metadata_location)
+
+    monkeypatch.setenv("TOKEN", TOKEN)
+    shop("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)")
+    with RestCatalog(tmp_path) as catalog:
+        start(f"catalog={catalog.url}", "warehouse=main", "table=shop", "token-env=TOKEN")
+        expect(rows, [(1,)])
+        table = catalog.tables.load_table("shop.public.orders")
+        table.manage_snapshots().rollback_to_snapshot(table.current_snapshot().parent_snapshot_id).commit()
+        expect_waiting(cli, "delivery", "shop-copy", "public.orders: the table has lost rows")
+        shop("UPDATE orders SET id = 2")
+        cli("delivery", "reset", "shop-copy", "--to=trim-horizon", "--yes")
+        expect(rows, [(2,)])
 
 
 def test_each_table_is_maintained(shop, lake, start):
