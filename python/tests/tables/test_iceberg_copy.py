@@ -363,6 +363,25 @@ def test_a_rollback_stops_a_copy_until_a_reset(cli, shop, start, tmp_path, monke
         expect(rows, [(2,)])
 
 
+def test_a_restored_location_stops_a_copy_until_a_reset(cli, shop, lake, start, workers, tmp_path):
+    shop(ORDERS)
+    start()
+    expect_equal(shop, lake, "orders")
+    workers.stop()
+    shutil.copytree(lake, tmp_path / "backup")
+    workers.add()
+    shop("DELETE FROM orders WHERE id > 1")
+    expect_equal(shop, lake, "orders")
+    workers.stop()
+    shutil.rmtree(lake)
+    (tmp_path / "backup").rename(lake)
+    workers.add()
+    shop("INSERT INTO orders (id) SELECT generate_series(2, 10)")
+    expect_waiting(cli, "delivery", "shop-copy", "it was rolled back or restored")
+    cli("delivery", "reset", "shop-copy", "--to=trim-horizon", "--yes")
+    expect_equal(shop, lake, "orders")
+
+
 def test_each_table_is_maintained(shop, lake, start):
     shop(ORDERS)
     start("keep-snapshots=1s")

@@ -49,7 +49,8 @@ pub async fn run(Args { name, copy, last }: Args, endpoints: &Endpoints, format:
     }
     let message =
         format!("the copy differs in {} of {}", result.differing_tables, counted(result.tables.into(), "table"));
-    Err(Failure::new(Exit::Refused, message).hint(format!("To reload one: braid source resolve {name} --reload --table TABLE")))
+    Err(Failure::new(Exit::Refused, message)
+        .hint(format!("To reload one: braid source resolve {name} --reload --table TABLE")))
 }
 
 impl Admin {

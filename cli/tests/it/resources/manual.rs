@@ -46,6 +46,8 @@ impl Page {
                     shell.until(command, &Vec::from_iter(cells.map(str::trim)));
                 }
                 "toml" | "python" => {}
+                // python/tests/tables/test_iceberg_copy.py tests this view.
+                "sql" if text.contains("iceberg_scan") => {}
                 other => panic!("a block of {other:?} is not tested"),
             }
         }

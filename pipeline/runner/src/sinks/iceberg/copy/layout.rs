@@ -213,3 +213,15 @@ fn is_same(left: &str, right: &str) -> bool {
 fn printable(name: &str) -> String {
     name.replace(char::is_control, "_")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layout_has_golden_text() {
+        let golden = r#"{"number":9,"origins":[{"source":"u","oid":7,"columns":[{"id":1,"field":8,"name":"id"}]}]}"#;
+        let layout: Layout = serde_json::from_str(golden).unwrap();
+        assert_eq!(layout.to_property(), ("braid.copy.columns".into(), golden.into()));
+    }
+}

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use async_trait::async_trait;
-use braid_pipeline::{Delivery, Files, Iceberg, TableName};
+use braid_pipeline::{Delivery, Files, Iceberg, Loaded, TableName};
 use tokio::sync::Semaphore;
 
 use self::changes::{Change, OWN_COLUMNS, Sorted};
@@ -33,6 +33,7 @@ use self::receipts::{Index, Receipts, TableLeases};
 use self::table::CopiedTable;
 use super::catalog::{Catalogs, hash};
 use super::gathering::Gathering;
+use super::positions::check_claim;
 use super::prepare::{reject, require_published};
 use super::settings::Settings;
 use super::storage::Storage;
@@ -41,7 +42,7 @@ use crate::batch::{Attempt, Batch, BatchId};
 use crate::context::Context;
 use crate::sinks::files::parquet::dialect::Dialect;
 use crate::sinks::files::store::{IfExists, concurrently};
-use crate::sinks::{Leases, Prepared, Recovered, Sink, Transaction};
+use crate::sinks::{Claim, Continuation, Leases, Prepared, Recovered, Sink, Transaction};
 use crate::stall::Stall;
 
 /// Tables in progress for all shards. Each has its metadata, its rows and an encoded file in memory.
@@ -58,7 +59,7 @@ pub struct IcebergCopy {
     catalogs: Catalogs,
     receipts: Arc<Receipts>,
     gathering: Gathering,
-    /// Those that the registry lists. It has a file for each, so that the maintenance finds idle tables after a restart.
+    /// A *registry* has a file for each, so that the maintenance finds idle tables after a restart.
     tables: Mutex<BTreeMap<TableName, Arc<CopiedTable>>>,
     has_read_registry: AtomicBool,
     turns: Semaphore,
@@ -72,27 +73,14 @@ impl Sink for IcebergCopy {
     }
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
-        let source = self.source.clone();
-        let rows = batch.rows.clone();
-        let Sorted { tables, rejected, filtered } =
-            self.context.worker.compute(move || changes::sort(&source, &rows)).await;
-        let mut all = Prepared { rejected: reject(batch, rejected), filtered, transaction: None };
-        let mut index = Index::new();
-        for (name, prepared) in concurrently(tables, |(name, changes)| self.prepare_table(batch, name, changes)).await?
-        {
-            all.rejected.extend(prepared.rejected);
-            all.filtered += prepared.filtered;
-            index.extend(prepared.transaction.map(|transaction| (name, transaction.receipt)));
+        Ok(self.stage(batch).await?.0)
+    }
+
+    async fn prepare_after(&self, batch: &Batch, claim: Option<Claim>) -> Result<Continuation, Stall> {
+        if let Some(Claim::Stored(claimed)) = claim {
+            self.check_claim(batch.id, claimed).await?;
         }
-        all.rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
-        if !index.is_empty() {
-            let id = batch.id;
-            let receipt = self.receipts.write(id, &index).await?;
-            let copy = self.this.upgrade().expect("the caller has the sink");
-            let publish = async move { require_published(copy.publish(id, &index).await?) };
-            all.transaction = Some(Transaction { receipt, publish: Box::pin(publish) });
-        }
-        Ok(all)
+        self.stage(batch).await.map(|(prepared, loaded)| Continuation::Prepared(prepared, loaded))
     }
 
     async fn recover(&self, batch: BatchId, _attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
@@ -149,20 +137,70 @@ impl IcebergCopy {
         concurrently(awaited, conclude).await?.into_iter().collect()
     }
 
+    /// A lease has room for one claim, so it is about one of the batch's tables. Its `first_offset` has that table's [`id`].
+    async fn stage(&self, batch: &Batch) -> Result<(Prepared, Option<Loaded>), Stall> {
+        let source = self.source.clone();
+        let rows = batch.rows.clone();
+        let Sorted { tables, rejected, filtered } =
+            self.context.worker.compute(move || changes::sort(&source, &rows)).await;
+        let mut all = Prepared { rejected: reject(batch, rejected), filtered, transaction: None };
+        let mut index = Index::new();
+        let mut claim = None;
+        let prepare = |(name, changes)| async move { Ok((self.prepare_table(batch, &name, changes).await?, name)) };
+        for ((prepared, loaded), name) in concurrently(tables, prepare).await? {
+            claim = claim.or(loaded.map(|loaded| Loaded { first_offset: id(&name), ..loaded }));
+            all.rejected.extend(prepared.rejected);
+            all.filtered += prepared.filtered;
+            index.extend(prepared.transaction.map(|transaction| (name, transaction.receipt)));
+        }
+        all.rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
+        if !index.is_empty() {
+            let batch = batch.id;
+            let receipt = self.receipts.write(batch, &index).await?;
+            let copy = self.this.upgrade().expect("the caller has the sink");
+            let publish = async move { require_published(copy.publish(batch, &index).await?) };
+            all.transaction = Some(Transaction { receipt, publish: Box::pin(publish) });
+        }
+        Ok((all, claim))
+    }
+
+    /// Notices that the whole location was restored from a backup. A table that was dropped stops alone, for lack of its snapshot.
+    async fn check_claim(&self, batch: BatchId, claim: Loaded) -> Result<(), Stall> {
+        if claim.table != u64::from(batch.pass) {
+            return Ok(());
+        }
+        let find = || self.known_tables().into_iter().find(|(name, _)| id(name) == claim.first_offset);
+        if find().is_none() {
+            self.discover().await?;
+        }
+        let Some((name, table)) = find() else {
+            return check_claim(None, batch.pass, &batch.shard(), Some(claim));
+        };
+        let _turn = self.turns.acquire().await.expect("never closed");
+        let checked = table.load().await.and_then(|loaded| match loaded {
+            Some(loaded) if loaded.writer_id == claim.database => {
+                check_claim(Some(&loaded), batch.pass, &batch.shard(), Some(claim))
+            }
+            _ => Ok(()),
+        });
+        checked.map_err(|stall| naming(&name, stall))
+    }
+
     async fn prepare_table(
         &self,
         batch: &Batch,
-        name: TableName,
+        name: &TableName,
         changes: Vec<Change>,
-    ) -> Result<(TableName, Prepared), Stall> {
+    ) -> Result<(Prepared, Option<Loaded>), Stall> {
         let _turn = self.turns.acquire().await.expect("never closed");
-        if !self.tables.lock().expect("no holder panics").contains_key(&name) {
-            let key = format!("{}/{}", self.registry(), registry_name(&name));
+        let table = self.table(name);
+        // The table may be created next, and must be in the registry by then.
+        if table.progress().is_none() {
+            let key = format!("{}/{:016x}", self.registry(), id(name));
             let content = serde_json::to_vec(&(&name.schema, &name.table)).expect("both are strings");
             self.storage.store.put_atomically(&key, content.into(), IfExists::Replace).await?;
         }
-        let prepared = self.table(&name).prepare(batch, changes).await.map_err(|stall| naming(&name, stall))?;
-        Ok((name, prepared))
+        table.prepare(batch, changes).await.map_err(|stall| naming(name, stall))
     }
 
     /// Settles every table even if one has lost its part. Otherwise a frozen worker could still commit the others, after the next
@@ -179,10 +217,10 @@ impl IcebergCopy {
 
     /// Opens the tables that other workers have registered.
     async fn discover(&self) -> Result<(), Stall> {
-        let known = BTreeSet::from_iter(self.known_tables().keys().map(registry_name));
+        let known = BTreeSet::from_iter(self.known_tables().keys().map(id));
         let registry = self.registry();
         for file in self.storage.store.list(&registry, "").await? {
-            if known.contains(&file) || u64::from_str_radix(&file, 16).is_err() {
+            if u64::from_str_radix(&file, 16).ok().is_none_or(|id| known.contains(&id)) {
                 continue;
             }
             let Some(content) = self.storage.store.get(&format!("{registry}/{file}")).await? else { continue };
@@ -214,9 +252,9 @@ impl IcebergCopy {
     }
 }
 
-/// A stored format. The file has the schema's and the table's name, as a JSON array.
-fn registry_name(name: &TableName) -> String {
-    format!("{:016x}", hash(&names::folder(name)))
+/// A stored format. It names the table's file in the registry, which has the schema's and the table's name as a JSON array.
+fn id(name: &TableName) -> u64 {
+    hash(&names::folder(name))
 }
 
 fn naming(name: &TableName, Stall(reason): Stall) -> Stall {

@@ -113,6 +113,8 @@ impl Leases for TableLeases {
         let mut shards = self.receipts.leases.read().await?;
         let mut named = BTreeMap::new();
         for shard in &mut shards {
+            // The claim may be about another table.
+            shard.progress.loaded = None;
             let Some(decision) = shard.progress.pending.as_mut().and_then(|batch| batch.decision.as_mut()) else {
                 continue;
             };
@@ -123,5 +125,16 @@ impl Leases for TableLeases {
         }
         *self.receipts.known.lock().expect("no holder panics") = named;
         Ok(shards)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_has_golden_bytes() {
+        let index = IndexFile { tables: vec![Entry { schema: "s".into(), table: "t".into(), receipt: vec![7] }] };
+        assert_eq!(index.encode_to_vec(), b"\n\x09\n\x01s\x12\x01t\x1a\x01\x07");
     }
 }

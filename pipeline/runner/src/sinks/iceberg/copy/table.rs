@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use braid_env::time::wall_ms;
+use braid_pipeline::Loaded;
 use braid_pipeline::change::Phase;
 use jiff::Timestamp;
 
@@ -50,9 +51,9 @@ impl CopiedTable {
         Ok(table)
     }
 
-    pub async fn prepare(&self, batch: &Batch, changes: Vec<Change>) -> Result<Prepared, Stall> {
+    pub async fn prepare(&self, batch: &Batch, changes: Vec<Change>) -> Result<(Prepared, Option<Loaded>), Stall> {
         let Some((table, plan)) = self.migrate(&changes).await? else {
-            return Ok(Prepared { filtered: changes.len() as u64, ..Prepared::default() });
+            return Ok((Prepared { filtered: changes.len() as u64, ..Prepared::default() }, None));
         };
         let position = table.positions.get(batch.id);
         let Converted { records, rejected, filtered } =
@@ -60,8 +61,8 @@ impl CopiedTable {
         let mut written =
             if records.is_empty() { Written::default() } else { self.write(&table, purpose(batch), records).await? };
         written.rejected.extend(rejected);
-        let (prepared, _) = self.sink.conclude(batch, Some(&table), written).await?;
-        Ok(Prepared { filtered, ..prepared })
+        let (prepared, loaded) = self.sink.conclude(batch, Some(&table), written).await?;
+        Ok((Prepared { filtered, ..prepared }, loaded))
     }
 
     /// Call it after all shards have passed the records that the stream had when the table's progress was `awaited`.
