@@ -227,7 +227,14 @@ def test_oauth_tokens_are_renewed_before_they_expire_and_when_they_are_refused(c
         assert set(catalog.grants) == {("/v1/oauth/tokens", "catalog")}
 
         catalog.token_lifetime_s = 3600
-        cli("delivery", "update", "lake", f"--oauth-url={catalog.url}/realm/token", "--oauth-scope=ROLE:ALL", "--oauth-env=CLIENT")
+        cli(
+            "delivery",
+            "update",
+            "lake",
+            f"--oauth-url={catalog.url}/realm/token",
+            "--oauth-scope=ROLE:ALL",
+            "--oauth-env=CLIENT",
+        )
         expect(lambda: catalog.grants[-1], ("/realm/token", "ROLE:ALL"))
         catalog.tokens = set()
         put(stream, [{"id": 1}])

@@ -253,7 +253,9 @@ def test_a_table_that_differs_stops_alone_and_names_its_reload(cli, shop, stream
     cli("source", "resolve", "shop", "--reload", "--table=public.orders")
     expect_equal(shop, lake, "orders")
     put(stream, [{"id": 1}])
-    expect(lambda: [failure["errorCode"] for failure in cli("delivery", "errors", "shop-copy")], ["Iceberg.MalformedData"])
+    expect(
+        lambda: [failure["errorCode"] for failure in cli("delivery", "errors", "shop-copy")], ["Iceberg.MalformedData"]
+    )
     expect(lambda: described(cli)["state"], "running")
 
 
