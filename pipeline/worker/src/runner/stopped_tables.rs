@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use braid_pipeline::{Blocker, Delivery, TableName};
+use braid_pipeline::{Blocker, Delivery};
 
 use super::Runner;
 use crate::change::reload_command;
@@ -32,10 +32,8 @@ pub fn describe(
         )));
     }
     // Nobody can reload a table that the source no longer reads.
-    let selection = worker.peers.source(source).map(|source| source.selection());
-    let is_read = |name: &str| {
-        selection.as_ref().is_none_or(|selection| TableName::parse(name).is_ok_and(|name| selection.has(&name)))
-    };
+    let tracked = worker.peers.tracked_tables(source);
+    let is_read = |name: &str| tracked.as_ref().is_none_or(|tracked| tracked.contains(name));
     let stopped = tables.into_iter().filter_map(|(name, reason)| Some((name, reason?)));
     let stopped = Vec::from_iter(stopped.filter(|(name, _)| is_read(name)));
     let named = &stopped[..stopped.len().min(TABLES_NAMED_MAX)];
