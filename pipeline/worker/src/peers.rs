@@ -31,6 +31,11 @@ impl Peers {
         Some(base.tables.into_iter().filter_map(|table| Some(table.tracked?.name)).collect())
     }
 
+    #[cfg(feature = "iceberg")]
+    pub fn source(&self, name: &str) -> Option<Source> {
+        Source::from_bytes(&self.find(Source::KIND, name)?.resource.spec).ok()
+    }
+
     pub fn delivery(&self, name: &str) -> Option<Assignment> {
         self.find(Delivery::KIND, name)
     }
