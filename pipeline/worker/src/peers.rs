@@ -25,14 +25,14 @@ impl Peers {
             .collect()
     }
 
-    pub fn has_source(&self, name: &str) -> bool {
-        self.find(Source::KIND, name).is_some()
-    }
-
     /// The names of the tables that a source reads now. `None` if it is gone, or does not track them.
     pub fn tracked_tables(&self, source: &str) -> Option<BTreeSet<String>> {
         let base = SourceState::decode(&self.find(Source::KIND, source)?.resource.state).ok()?.base?;
         Some(base.tables.into_iter().filter_map(|table| Some(table.tracked?.name)).collect())
+    }
+
+    pub fn source(&self, name: &str) -> Option<Source> {
+        Source::from_bytes(&self.find(Source::KIND, name)?.resource.spec).ok()
     }
 
     pub fn delivery(&self, name: &str) -> Option<Assignment> {

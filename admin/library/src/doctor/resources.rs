@@ -132,6 +132,12 @@ impl Case {
         Step::run(instruction, format!("braid {} {verb} {}", self.kind, self.name))
     }
 
+    /// For a database copy that has lost records.
+    fn reload(&self) -> Option<Step> {
+        let command = format!("braid source resolve {} --reload", self.copied_source.as_ref()?);
+        Some(Step::run("The copy lacks these changes until you run:", command))
+    }
+
     /// Why records pile up, and how long retention leaves.
     fn stall(&self) -> Option<Finding> {
         let Backlog { records, behind, lost_in, lost } = self.backlog.unwrap_or_default();
@@ -161,11 +167,8 @@ impl Case {
         if steps.is_empty() {
             steps.push(step);
         }
-        if let Some(source) = self.copied_source.as_ref().filter(|_| lost > 0) {
-            steps.insert(
-                0,
-                Step::run("The copy lacks these changes until:", format!("braid source resolve {source} --reload")),
-            );
+        if let Some(reload) = self.reload().filter(|_| lost > 0) {
+            steps.insert(0, reload);
         }
         steps.extend((!has_stopped_tables).then_some(more_time));
         Some(Finding::new(urgency, format!("{} {cause}.", self.title()), impact, steps))
@@ -224,7 +227,10 @@ impl Case {
                 Urgency::Note,
                 format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
                 "They expired, or were lost, before a worker could deliver them.".into(),
-                vec![Step::manual(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
+                self.reload()
+                    .into_iter()
+                    .chain([Step::manual(format!("Give stream {} a retention that outlasts an outage.", self.stream))])
+                    .collect(),
             )
         });
         failed.into_iter().chain(expired)

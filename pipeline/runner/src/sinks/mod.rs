@@ -22,6 +22,10 @@ use futures_util::future::BoxFuture;
 
 use crate::batch::{Attempt, Batch, BatchId, Rejection};
 use crate::stall::Stall;
+
+/// Why a database copy has stopped a table.
+pub const NO_SNAPSHOT: &str =
+    "the copy has not got its snapshot, which has expired or came before the delivery's start";
 pub use catalog_server::CatalogServer;
 pub use claim::Claim;
 pub use leases::{Leases, ShardProgress};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use braid_pipeline::TableName;
+use braid_runner::sinks::NO_SNAPSHOT;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::types::Type;
 
@@ -13,7 +14,6 @@ use crate::stall::Stall;
 /// A stored format. `delivery` is a uid and a pass, since a reset begins anew. `source` is the source's name.
 pub const COLUMNS: &str =
     "delivery text, name text, source text NOT NULL, state json NOT NULL, PRIMARY KEY (delivery, name)";
-const NO_SNAPSHOT: &str = "the copy has not got its snapshot, which has expired or came before the delivery's start";
 
 /// A stored format.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -78,11 +78,6 @@ impl TableState {
             Some(problem) => Some(problem),
             None => (self.beginning == Beginning::Missed).then_some(NO_SNAPSHOT),
         }
-    }
-
-    /// Whether the cause is in the stream, and so may also concern tables that the copy does not know of.
-    pub fn has_missed_snapshot(&self) -> bool {
-        self.beginning == Beginning::Missed
     }
 
     /// Whether something is decided once all shards have caught up: that the beginning is missed, or that a reload is complete.
