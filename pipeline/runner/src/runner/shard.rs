@@ -97,8 +97,11 @@ impl Shard<'_> {
         let mut buffer = Buffer::new(reader, &pipeline.input, memory, self.replay.then_some(until));
         if let Some((id, bytes)) = unfinished {
             let Some(records) = self.unless_recalled(buffer.reread(id.last, bytes)).await else { return Ok(()) };
-            let expired = self.write(id, bytes, records?, buffer.first_offset()).await?;
-            buffer.discount_missed(expired);
+            let records = records?;
+            let newest = records.last().map(|record| record.sequence_number.offset.0);
+            let expired = self.write(id, bytes, records, buffer.first_offset()).await?;
+            // The buffer counts only the records that it has missed after the newest.
+            buffer.discount_missed(newest.map_or(expired, |newest| id.last.offset.0 - newest));
         } else if self.failures > 0 && buffer.is_caught_up().await? {
             self.succeeded();
         }
@@ -118,10 +121,12 @@ impl Shard<'_> {
     /// `start` is the offset at which the reader has started. Returns the number of the batch's records that have expired.
     async fn write(&mut self, id: BatchId, bytes: u64, records: Vec<Record>, start: Option<u64>) -> Result<u64, Stall> {
         // Offsets have no gaps, so those that are missing have expired.
-        let next = match self.lease.position() {
+        let mut next = match self.lease.position() {
             Position::AfterSequence(after) => after.offset.0 + u64::from(!after.is_beginning()),
             _ => start.unwrap_or(id.first.offset.0),
         };
+        // A reader starts after a pending batch's first record if that has expired, and no heartbeat had reported the earlier start.
+        next = next.min(id.first.offset.0);
         let present = records.chunk_by(|a, b| a.sequence_number == b.sequence_number).count() as u64;
         let mut cut = Cut::new(id, bytes);
         let expired = (id.last.offset.0 + 1 - next).saturating_sub(present);
