@@ -232,11 +232,11 @@ impl Audit<'_> {
         Counts { failed: failures.count() as u64, ..counts }
     }
 
-    /// A worker can't count what expired before it first read the shard, or after its position. It also counts a record that has
+    /// A worker can't count what expired before the shard's first batch, or after its position. It also counts a record that has
     /// failed in one attempt, and expired before the next.
     fn expected_expired(&self, ids: &[u64], lease: &Lease) -> std::ops::RangeInclusive<u64> {
         let is_passed = |id: &&u64| lease.is_finished || Some(self.ledger.puts[*id].offset) <= lease.position;
-        let seen = ids.iter().skip_while(|id| self.is_missing(**id)).filter(is_passed);
+        let seen = ids.iter().skip_while(|id| !self.ledger.transformed.contains(id)).filter(is_passed);
         let fewest = seen.filter(|id| self.has_expired(**id) && self.is_missing(**id)).count();
         let most = ids
             .iter()

@@ -21,7 +21,7 @@ pub mod transform;
 mod trials;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -62,6 +62,8 @@ pub struct Site {
     is_calm: AtomicBool,
     /// The acknowledged records, by id.
     puts: Mutex<BTreeMap<u64, Put>>,
+    /// The ids of the records that a transform has seen.
+    transformed: Mutex<BTreeSet<u64>>,
 }
 
 impl Site {
@@ -73,6 +75,7 @@ impl Site {
             steps: watch::channel(0).0,
             is_calm: AtomicBool::new(false),
             puts: Mutex::default(),
+            transformed: Mutex::default(),
             plan,
             seed,
             world: world.clone(),
@@ -87,6 +90,7 @@ impl Site {
         let client = connect(&self.world).await;
         let mut operator = Operator::new(&self, client.clone());
         operator.create().await;
+        operator.limit_failures(self.plan.failures_per_s).await;
         (0..self.plan.workers).for_each(|worker| self.start_worker(worker));
         let striking = task::spawn(nemesis::run(self.clone(), until));
         let failing = task::spawn(self.clone().trouble_destination(until));

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_client::{Client, Error, NewResource, Reason, Resource, ResourceUpdate, Resources, StreamSettings};
+use braid_client::{
+    Client, Error, LimitSettings, NewResource, Reason, Resource, ResourceUpdate, Resources, StreamSettings,
+};
 use braid_env::time::{self, Instant, wall_ms};
 use braid_pipeline::{Blocker, Delivery, Destination, Files, Message, Reset, Spec, limits};
 
@@ -44,6 +46,19 @@ impl Operator {
             let created = self.deliveries.create(NAME, NewResource::new(plan.spec().encode_to_vec())).await;
             let refusal = created.err().filter(|error| error.reason() == Some(Reason::InvalidArgument));
             assert!(refusal.is_none(), "the spec is refused: {refusal:?}");
+            time::sleep(RETRY).await;
+        }
+    }
+
+    /// Sets the error stream's write limit. `None` is the default.
+    pub async fn limit_failures(&self, records_per_s: Option<u64>) {
+        let mut limits = LimitSettings::default();
+        limits.write_records_per_s = records_per_s;
+        let attempt = || async {
+            let error_stream = self.client.stream(&self.describe().await?.0.error_stream);
+            error_stream.update(StreamSettings::of_limits(limits)).await
+        };
+        while attempt().await.is_err() {
             time::sleep(RETRY).await;
         }
     }

@@ -1,6 +1,6 @@
 //! Collects what became of the records: from the cluster as a client, and from the destination as its reader. It judges nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use braid_client::{Client, ConsumerGroupShard, ConsumerOptions, Error, Position, Reason, Record, Resource};
 use braid_env::time::unix_ms;
@@ -50,6 +50,8 @@ pub struct Ledger {
     /// When the records that the stream still has have arrived, by id.
     pub arrivals_ms: BTreeMap<u64, u64>,
     pub failures: Vec<Failed>,
+    /// The ids of the records that a transform has seen. Their batch's bounds were stored before that.
+    pub transformed: BTreeSet<u64>,
 }
 
 /// What readers see at the destination.
@@ -79,6 +81,7 @@ impl Ledger {
         Ok(Ledger {
             closed_shards: shards.iter().filter(|shard| !shard.is_open()).map(|shard| shard.id.0).collect(),
             puts: locked(&site.puts).clone(),
+            transformed: locked(&site.transformed).clone(),
             arrivals_ms: records.iter().map(|record| (record_id(&record.data), unix_ms(record.arrival))).collect(),
             resource,
             spec,

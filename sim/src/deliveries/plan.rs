@@ -41,6 +41,8 @@ pub struct DeliveryPlan {
     pub resets: bool,
     /// A location that the delivery has left never comes back, so the operator abandons its batches.
     pub abandons: bool,
+    /// The error stream's write limit during the faults. A low one makes a worker die while its failures are on their way.
+    pub failures_per_s: Option<u64>,
 }
 
 impl DeliveryPlan {
@@ -66,6 +68,7 @@ impl DeliveryPlan {
             retention_ms: expires.then(|| rng.within(2_000..=5_000)),
             resets: !expires && rng.chance(350),
             abandons: !expires && rng.chance(250),
+            failures_per_s: rng.chance(250).then(|| rng.within(1..=4)),
         }
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::workers::Machine;
-use super::{DeliveryPlan, Target, strikes};
+use super::{DeliveryPlan, Target, locked, strikes};
 
 /// A row at the destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +56,7 @@ impl Transform for Stamper {
 
     async fn apply(&self, rows: Vec<Row>) -> Result<TransformOutput, Stall> {
         self.machine.step();
+        locked(&self.machine.site.transformed).extend(rows.iter().map(|row| record_id(&row.source)));
         time::sleep(Duration::from_micros(random::below(10_000))).await;
         if !self.machine.site.is_calm() && strikes(20) {
             return Err(Stall("the function has crashed".into()));

@@ -56,6 +56,7 @@ pub(super) async fn run(
 
 impl Trials<'_> {
     async fn end_faults(&self) -> Checked {
+        self.operator.limit_failures(None).await;
         if self.site.plan.retention_ms.is_some() {
             let stream = self.operator.client.stream(NAME);
             while stream.update(StreamSettings::of_retention(Duration::from_secs(3_600))).await.is_err() {
