@@ -10,6 +10,7 @@
 
 mod directory;
 mod lake;
+mod meters;
 mod nemesis;
 mod operator;
 pub mod outcome;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use braid_env::time::Instant;
 use braid_env::{task, watch};
 
+use self::meters::Meters;
 use self::operator::Operator;
 use self::outcome::Put;
 pub use self::plan::{DeliveryPlan, Target};
@@ -56,6 +58,7 @@ pub struct Site {
     workers: Workers,
     storage: Storage,
     table: Table,
+    meters: Meters,
     /// The worker that has last called its transform, or changed its destination.
     steps: watch::Sender<usize>,
     /// The faults are over, and the transform rejects nothing.
@@ -72,6 +75,7 @@ impl Site {
             workers: Workers::new(plan.workers, world, director),
             storage: Storage::new(plan.is_directory),
             table: Table::default(),
+            meters: Meters::default(),
             steps: watch::channel(0).0,
             is_calm: AtomicBool::new(false),
             puts: Mutex::default(),

@@ -90,7 +90,10 @@ async fn supervise(machine: Arc<Machine>) {
         let has_panicked = reports.iter().flat_map(|report| &report.waiting).any(|reason| reason.contains("panicked"));
         assert!(!has_panicked, "a shard's task has panicked");
         if let Some(assignments) = supervisor.heartbeat(reports).await {
-            supervisor.reconcile(assignments, &machine, |assigned| braid_runner::runner::run(assigned, open).boxed());
+            metrics::with_local_recorder(&machine.site.meters, || {
+                supervisor
+                    .reconcile(assignments, &machine, |assigned| braid_runner::runner::run(assigned, open).boxed());
+            });
         }
         time::sleep(HEARTBEAT_INTERVAL).await;
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use braid_client::StreamSettings;
 use braid_env::time::{self, Instant};
-use braid_pipeline::Delivery;
+use braid_pipeline::{Counts, Delivery};
 
 use super::lake::{Fallible, Lake};
 use super::operator::{self, Operator, folder, movable_files, reasons_to_wait};
@@ -51,6 +51,7 @@ pub(super) async fn run(
     trials.operator.update("delivery replayed", operator::replay).await;
     let spec = trials.catch_up().await?.spec;
     trials.await_cleanup().await?;
+    trials.compare_metrics().await?;
     trials.spoil_destination(spec).await
 }
 
@@ -135,6 +136,28 @@ impl Trials<'_> {
         // A replay ends at the time of its request, which must be after the last failure by every clock.
         time::sleep(POLL).await;
         Ok(())
+    }
+
+    /// The metrics miss a commit whose response is lost. Without faults, they must grow as the stored totals do.
+    async fn compare_metrics(&mut self) -> Checked {
+        time::sleep(POLL).await;
+        let before = self.await_no_backlog().await?;
+        let metered_before = self.site.meters.counts();
+        let after = self.deliver_more().await?;
+        time::sleep(POLL).await;
+        let metered = self.site.meters.counts();
+        // Retention may have removed a closed shard in between, with its totals.
+        let total = |ledger: &Ledger| {
+            let counts = after.leases.keys().filter_map(|shard| ledger.leases.get(shard)?.progress.counts);
+            counts.fold(Counts::default(), |sum, counts| sum + counts)
+        };
+        let (stored_before, stored) = (total(&before), total(&after));
+        if metered + stored_before == stored + metered_before {
+            return Ok(());
+        }
+        Err(vec![violation(format!(
+            "the totals go from {stored_before:?} to {stored:?}, and the metrics from {metered_before:?} to {metered:?}"
+        ))])
     }
 
     async fn await_cleanup(&self) -> Checked {
