@@ -10,6 +10,7 @@
 
 mod directory;
 mod lake;
+mod meters;
 mod nemesis;
 mod operator;
 pub mod outcome;
@@ -21,7 +22,7 @@ pub mod transform;
 mod trials;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use braid_env::time::Instant;
 use braid_env::{task, watch};
 
+use self::meters::Meters;
 use self::operator::Operator;
 use self::outcome::Put;
 pub use self::plan::{DeliveryPlan, Target};
@@ -56,12 +58,15 @@ pub struct Site {
     workers: Workers,
     storage: Storage,
     table: Table,
+    meters: Meters,
     /// The worker that has last called its transform, or changed its destination.
     steps: watch::Sender<usize>,
     /// The faults are over, and the transform rejects nothing.
     is_calm: AtomicBool,
     /// The acknowledged records, by id.
     puts: Mutex<BTreeMap<u64, Put>>,
+    /// The ids of the records that a transform has seen.
+    transformed: Mutex<BTreeSet<u64>>,
 }
 
 impl Site {
@@ -70,9 +75,11 @@ impl Site {
             workers: Workers::new(plan.workers, world, director),
             storage: Storage::new(plan.is_directory),
             table: Table::default(),
+            meters: Meters::default(),
             steps: watch::channel(0).0,
             is_calm: AtomicBool::new(false),
             puts: Mutex::default(),
+            transformed: Mutex::default(),
             plan,
             seed,
             world: world.clone(),
@@ -87,6 +94,7 @@ impl Site {
         let client = connect(&self.world).await;
         let mut operator = Operator::new(&self, client.clone());
         operator.create().await;
+        operator.limit_failures(self.plan.failures_per_s).await;
         (0..self.plan.workers).for_each(|worker| self.start_worker(worker));
         let striking = task::spawn(nemesis::run(self.clone(), until));
         let failing = task::spawn(self.clone().trouble_destination(until));
