@@ -167,7 +167,10 @@ pub async fn describe(
         "" => None,
         name => Some(group_name(name)?),
     };
-    let request = if name.is_some() { service.consumer_groups.describe_group_call()? } else { GroupCall::Describe };
+    let request = match &name {
+        Some(name) => service.consumer_groups.describe_group_call(name)?,
+        None => GroupCall::Describe,
+    };
     let found = match service.consumer_groups.call(call, &stream, name.clone(), &request).await? {
         GroupReply::Described(found) => found.iter().map(|group| to_description(group, Metadata::new())).collect(),
         GroupReply::DescribedWithMetadata(group, metadata) => vec![to_description(&group, metadata)],

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use braid_stream::Level;
+use braid_stream::catalog::ResourceKey;
 use braid_stream::consumer_group::{Change, Commit};
+use braid_stream::name::ConsumerName;
 
 use super::ConsumerGroups;
 use crate::call::{Described, Error, GroupCall, GroupName, GroupReply, Leases, Metadata};
@@ -13,8 +15,12 @@ use crate::replication::GroupHandle;
 
 impl ConsumerGroups {
     /// The call that describes one group. Below level 7 there is no metadata, and the leader may not know how to ask for it.
-    pub fn describe_group_call(&self) -> Result<GroupCall, Error> {
-        let has_metadata = self.cluster.catalog()?.state(|catalog| catalog.level()) >= Level::FENCING;
+    ///
+    /// A resource's group proves that level even if this node's catalog lags. Its workers would take leases without metadata for
+    /// idle, and delete the files of their batches.
+    pub fn describe_group_call(&self, name: &ConsumerName) -> Result<GroupCall, Error> {
+        let is_of_resource = ResourceKey::parse_consumer_group(name).is_some();
+        let has_metadata = is_of_resource || self.cluster.catalog()?.state(|catalog| catalog.level()) >= Level::FENCING;
         Ok(if has_metadata { GroupCall::DescribeWithMetadata } else { GroupCall::Describe })
     }
 
