@@ -65,15 +65,23 @@ pub struct Reclaim {
 struct Seen {
     /// The last segment that was looked at; `None` if a round begins.
     last: Option<SegmentSeq>,
-    /// The entry that was applied last when this round began.
-    began: Option<u64>,
-    /// The same for the last round that ended: since then, only later entries can have made records unreadable.
-    ended: Option<u64>,
+    /// How far the replica was when this round began.
+    began: Option<Stage>,
+    /// The same for the last round that ended. Another round is needless until the replica is further.
+    ended: Option<Stage>,
     /// How many bytes of each segment were useless when it was written anew last. Some of them can't be freed: slices have
     /// headers.
     tried: BTreeMap<SegmentSeq, u64>,
     /// The number of segments that the replica had repaired by then.
     repaired: u64,
+}
+
+#[derive(Copy, Clone, PartialEq)]
+struct Stage {
+    /// Only later entries can make records unreadable.
+    applied: u64,
+    /// The newest. It is written some time after its entry is applied, and the segment before it needs it.
+    checkpoint: Option<SegmentSeq>,
 }
 
 impl Reclaim {
@@ -133,9 +141,11 @@ impl Reclaim {
         if seen.repaired != repaired {
             *seen = Seen { repaired, ..Seen::default() };
         }
+        let checkpoint = self.replica.log.checkpoints().last().map(|newest| newest.seq);
         self.replica.with_state(|state| {
             let State::Data(group) = state else { return None };
-            if group.level() < Level::KEYS || seen.ended.is_some() && seen.ended == group.applied() {
+            let stage = group.applied().map(|applied| Stage { applied, checkpoint });
+            if group.level() < Level::KEYS || seen.ended.is_some() && seen.ended == stage {
                 return None;
             }
             // If all records live equally long, the unreadable ones are in segments that the next trim removes.
@@ -149,7 +159,7 @@ impl Reclaim {
                 return None;
             }
             if seen.last.is_none() {
-                seen.began = group.applied();
+                seen.began = stage;
             }
             Some(group.horizon())
         })
