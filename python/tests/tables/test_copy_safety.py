@@ -6,6 +6,7 @@ import subprocess
 import pytest
 from cluster import BOUND_S, wait_for
 from copies import column_types, copy_database, events, expect, expect_equal, expect_waiting
+from servers import Database, Server
 
 DAYS = """
     CREATE TABLE days (id int PRIMARY KEY, pin text) PARTITION BY LIST (id); CREATE TABLE rest PARTITION OF days DEFAULT;
@@ -25,7 +26,15 @@ def test_partitions_without_their_parents_identity_are_not_published(cli, stream
     expect_equal(shop, warehouse, "days")
 
 
-def test_a_comparison_that_waits_for_the_copy_locks_no_table(cli, cluster, stream, shop, warehouse):
+@pytest.fixture
+def other_server():
+    """Its open transactions don't hold up the source's slots."""
+    with Server("postgres") as server:
+        yield Database(server)
+
+
+def test_a_comparison_that_waits_for_the_copy_locks_no_table(cli, cluster, stream, shop, other_server):
+    warehouse = other_server
     shop(DAYS)
     copy_database(cli, shop, stream, warehouse)
     expect_equal(shop, warehouse, "days", "other")
