@@ -78,7 +78,7 @@ pub struct Flags {
     /// Follow the tables through migrations, as a database copy needs; patterns, exclusions and --copy-to turn this on
     #[arg(long)]
     track: bool,
-    /// Like --track, and also send the large values that an update has left unchanged, as a copy in Iceberg needs
+    /// Like --track, and also send the large values that an update has left unchanged, as a copy in Iceberg needs; an update reloads
     #[arg(long)]
     whole_rows: bool,
     /// Read only changes, not the rows that a table has when it is added
@@ -158,6 +158,14 @@ impl Settings for Flags {
             spec.tracking.get_or_insert_default().whole_rows |= self.whole_rows;
         }
         Ok(())
+    }
+
+    /// The stream's earlier records lack what the new tracking promises.
+    fn complete_update(spec: &mut Source, old: &Source, version: u64) {
+        let has_whole_rows = |source: &Source| source.tracking.is_some_and(|tracking| tracking.whole_rows);
+        if has_whole_rows(spec) && !has_whole_rows(old) && !spec.no_snapshot {
+            resolve::request_reload(spec, version);
+        }
     }
 
     fn secrets(&self) -> Vec<secrets::Source<'_>> {

@@ -1,10 +1,10 @@
 //! What a worker knows about the cluster's other sources and deliveries, also the paused ones, as of its last heartbeat.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use braid_client::Assignment;
-use braid_pipeline::{Delivery, Selection, Source, SourceState, Spec};
+use braid_pipeline::{Delivery, Selection, Source, SourceState, Spec, TrackedTable};
 
 #[derive(Default)]
 pub struct Peers(Mutex<Vec<Assignment>>);
@@ -25,10 +25,16 @@ impl Peers {
             .collect()
     }
 
-    /// The names of the tables that a source reads now. `None` if it is gone, or does not track them.
-    pub fn tracked_tables(&self, source: &str) -> Option<BTreeSet<String>> {
+    /// The tables that a source reads now, by their names. `None` if it is gone, or does not track them.
+    pub fn tracked_tables(&self, source: &str) -> Option<BTreeMap<String, TrackedTable>> {
         let base = SourceState::decode(&self.find(Source::KIND, source)?.resource.state).ok()?.base?;
-        Some(base.tables.into_iter().filter_map(|table| Some(table.tracked?.name)).collect())
+        Some(
+            base.tables
+                .into_iter()
+                .filter_map(|table| table.tracked)
+                .map(|table| (table.name.clone(), table))
+                .collect(),
+        )
     }
 
     pub fn source(&self, name: &str) -> Option<Source> {

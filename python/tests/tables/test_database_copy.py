@@ -104,8 +104,8 @@ def test_a_copy_that_begins_after_the_snapshot_asks_for_a_new_one(cluster, cli, 
     events(stream, 8)
     flags = ["--stream", stream.name, "--to", warehouse.url, PASSWORD, "--from=latest"]
     cli("delivery", "create", "late", "--copy-of=shop", *flags)
+    expect_waiting(cli, "delivery", "late", "public.lines: the copy has not got its snapshot")
     shop("UPDATE users SET name = 'Cy' WHERE id = 1")
-    expect_waiting(cli, "delivery", "late", "has not got its snapshot")
     expect_waiting(cli, "delivery", "late", "`braid source resolve shop --reload`")
     code, said = run(cluster, "doctor")
     assert code != 0 and "braid source resolve shop --reload" in said

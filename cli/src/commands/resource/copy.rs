@@ -73,9 +73,11 @@ pub async fn create(
 pub async fn update(update: Update<source::Flags>, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let (name, admin) = (&update.change.name, Admin::connect(Source::KIND, endpoints, format).await?);
     let resource = admin.fetch(name).await?;
-    let mut spec = Source::from_bytes(&resource.spec).map_err(too_new)?;
+    let old = Source::from_bytes(&resource.spec).map_err(too_new)?;
+    let mut spec = old.clone();
     let secrets = edit(&mut spec, &*update.settings, &update.unset)?;
     let draft = Draft::new(&admin, name, &mut spec, &secrets, &update.settings.copy).await?;
+    source::Flags::complete_update(&mut spec, &old, resource.version);
     let is_new = draft.existing.is_none();
     if is_new {
         request_reload(&mut spec, resource.version);

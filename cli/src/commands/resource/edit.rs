@@ -37,6 +37,9 @@ pub trait Settings {
         Ok(())
     }
 
+    /// Adds what an update from `old` entails. `version` is the old one's.
+    fn complete_update(_spec: &mut Self::Spec, _old: &Self::Spec, _version: u64) {}
+
     /// Says what a new resource misses because it begins at `start_ms`.
     async fn warn_of_start(_spec: &Self::Spec, _start_ms: u64, _client: &Client, _format: Format) {}
 
@@ -116,6 +119,7 @@ pub async fn update<S: Settings + clap::Args>(
     let mut spec = old.clone();
     let secrets = edit(&mut spec, &*settings, &unset)?;
     settings.resolve(&mut spec, &admin.client, false).await?;
+    S::complete_update(&mut spec, &old, resource.version);
     // Any update makes the caller the owner, which may end a denial.
     if spec == old && secrets.is_empty() && resource.denied.is_none() {
         return admin.conclude(resource, "Nothing to change in", no_wait).await;

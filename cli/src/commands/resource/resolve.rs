@@ -98,7 +98,7 @@ pub async fn run_for_source(args: SourceArgs, endpoints: &Endpoints, format: For
 }
 
 /// `version` is the source's current one.
-pub(super) fn request_reload(spec: &mut Source, version: u64) {
+pub fn request_reload(spec: &mut Source, version: u64) {
     spec.resolutions.get_or_insert_default().reload_version = version;
     spec.reloaded_tables.clear();
 }

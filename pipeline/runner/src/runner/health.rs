@@ -35,6 +35,8 @@ pub enum Part {
     },
     /// The stopped tables of a database copy in Iceberg. The others go on, unless another part stalls.
     Tables,
+    /// The source's tables that a database copy lacks.
+    MissingTables,
     /// A failed commit ends its lease and its shard's task, so this one expires by itself.
     Commit,
 }

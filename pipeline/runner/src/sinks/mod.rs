@@ -26,6 +26,8 @@ use crate::stall::Stall;
 /// Why a database copy has stopped a table.
 pub const NO_SNAPSHOT: &str =
     "the copy has not got its snapshot, which has expired or came before the delivery's start";
+/// Another reason, which no reload removes while both copies run.
+pub const SHARED_TABLE: &str = "the copy of another source has written this table, and hides this one's rows";
 pub use catalog_server::CatalogServer;
 pub use claim::Claim;
 pub use leases::{Leases, ShardProgress};

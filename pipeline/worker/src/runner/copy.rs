@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::health::Part;
+use super::missing_tables::{self, CopiedTables};
 use super::reload::Shards;
 use super::{Runner, barrier, stopped_tables};
 use crate::context::Worker;
@@ -39,7 +40,7 @@ impl Companion for CopyMaintenance {
                 // The destination's check reports an error.
                 if let Ok(mut states) = self.sink.table_states().await {
                     let reasons = Vec::from_iter(states.iter().map(|(name, state)| (name.clone(), state.reason())));
-                    match stopped_tables::describe(&self.worker, &self.spec, runner, reasons) {
+                    match stopped_tables::describe(&self.worker, &self.spec, reasons) {
                         Some(stall) => runner.health.stall(Part::Maintenance, &stall),
                         None => runner.health.clear(Part::Maintenance),
                     }
@@ -49,7 +50,17 @@ impl Companion for CopyMaintenance {
                 sleep(INTERVAL).await;
             }
         };
-        tokio::join!(report, self.conclude_all(runner, due));
+        let missing = missing_tables::watch(&*self.sink, &self.worker, &self.spec, runner);
+        tokio::join!(report, missing, self.conclude_all(runner, due));
+    }
+}
+
+#[async_trait]
+impl CopiedTables for PostgresSink {
+    async fn lacking(&self, mut names: Vec<String>) -> Result<Vec<String>, Stall> {
+        let states = self.table_states().await?;
+        names.retain(|name| !states.contains_key(name));
+        Ok(names)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use braid_pipeline::Delivery;
+use braid_pipeline::{Delivery, TableName};
 use braid_runner::runner::Companion;
 use braid_runner::runner::pipeline::DataOutput;
 use braid_runner::sinks::Leases;
@@ -13,6 +13,7 @@ use braid_runner::sinks::iceberg::{IcebergCopy, STEP};
 use tokio::time::sleep;
 
 use super::health::Part;
+use super::missing_tables::{self, CopiedTables};
 use super::{Runner, barrier, stopped_tables};
 use crate::context::{Context, Worker};
 use crate::stall::Stall;
@@ -36,14 +37,28 @@ pub fn open(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Resu
 impl Companion for Watcher {
     async fn run(&self, runner: &Runner) {
         // A barrier may take as long as the delivery is behind, and must not hold up the reports.
-        tokio::join!(self.report(runner), self.conclude_all(runner));
+        let missing = missing_tables::watch(&*self.sink, &self.worker, &self.spec, runner);
+        tokio::join!(self.report(runner), missing, self.conclude_all(runner));
+    }
+}
+
+#[async_trait]
+impl CopiedTables for IcebergCopy {
+    async fn lacking(&self, names: Vec<String>) -> Result<Vec<String>, Stall> {
+        let mut lacking = Vec::new();
+        for name in names {
+            if !self.has_table(&TableName::parse(&name)?).await? {
+                lacking.push(name);
+            }
+        }
+        Ok(lacking)
     }
 }
 
 impl Watcher {
     async fn report(&self, runner: &Runner) {
         loop {
-            match self.trouble(runner) {
+            match self.trouble() {
                 Some(stall) => runner.health.stall(Part::Tables, &stall),
                 None => runner.health.clear(Part::Tables),
             }
@@ -51,18 +66,16 @@ impl Watcher {
         }
     }
 
-    fn trouble(&self, runner: &Runner) -> Option<Stall> {
+    fn trouble(&self) -> Option<Stall> {
         let name = self.spec.copied_source().unwrap_or_default();
         let source = self.worker.peers.source(name);
         if source.is_some_and(|source| !source.tracking.is_some_and(|tracking| tracking.whole_rows)) {
-            return Some(Stall(format!(
-                "the copy may lack large values and defaults: run `braid source update {name} --whole-rows`, \
-                 and then `braid source resolve {name} --reload`"
-            )));
+            let command = format!("braid source update {name} --whole-rows");
+            return Some(Stall(format!("the copy lacks large values and defaults until you run `{command}`")));
         }
         let tables = self.sink.progress()?;
         let reasons = tables.iter().map(|(name, progress)| (name.to_string(), progress.reason())).collect();
-        stopped_tables::describe(&self.worker, &self.spec, runner, reasons)
+        stopped_tables::describe(&self.worker, &self.spec, reasons)
     }
 
     async fn conclude_all(&self, runner: &Runner) {

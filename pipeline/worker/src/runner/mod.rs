@@ -5,6 +5,7 @@ mod copy;
 mod election;
 #[cfg(feature = "iceberg")]
 mod iceberg_copy;
+mod missing_tables;
 pub mod pipeline;
 pub mod query;
 mod reload;

@@ -171,7 +171,7 @@ impl Source {
         match (path(schema.as_struct(), id), scalar, transform.result_type(&field.field_type)) {
             (Some(path), Some(scalar), Ok(_)) if !is_json(field) => Ok(Source { path, scalar, transform, function }),
             _ => Err(Stall(format!(
-                "Braid can't partition by {transform} of the column {:?}, whose type is {}",
+                "Braid can't partition by {transform} of the column {:?}, whose type is {}: remove that partition field",
                 field.name, field.field_type
             ))),
         }

@@ -272,8 +272,6 @@ impl<'a> Capture<'a> {
             front.resolved_failures = front.counts.unwrap_or_default().failed;
         }
         front.resolved_version = self.runner.newest_resolution();
-        // A copy that needed this reload may not even know of other tables.
-        front.announced_ms = 0;
     }
 
     fn plan(&self) -> Plan {

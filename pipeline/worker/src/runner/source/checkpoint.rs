@@ -43,7 +43,12 @@ impl<'a> Checkpoints<'a> {
 
     pub async fn commit(&mut self, checkpoint: &SourceProgress) -> Result<(), Stall> {
         let Some(base) = &self.state.base else { return self.commit_lease(checkpoint.clone()).await };
-        match checkpoint.changes_since(base).filter(|changes| changes.encoded_len() <= LEASED_BYTES_MAX) {
+        // Copies learn from the base which tables they must have.
+        let ends_snapshots = base.snapshots_left() > 0 && checkpoint.snapshots_left() == 0;
+        match checkpoint
+            .changes_since(base)
+            .filter(|changes| changes.encoded_len() <= LEASED_BYTES_MAX && !ends_snapshots)
+        {
             Some(changes) => self.commit_lease(changes).await,
             None => self.store_base(checkpoint).await,
         }

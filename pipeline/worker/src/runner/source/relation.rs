@@ -104,7 +104,8 @@ fn identify(capture: &mut Capture<'_>, index: usize, table: Option<&Table>, colu
         None => shape::stored_ids(shape, columns),
     };
     let ids = ids.filter(|_| columns.iter().any(|column| column.is_key));
-    if ids.is_none() {
+    let whole_rows = capture.runner.spec.tracking.is_some_and(|tracking| tracking.whole_rows);
+    if ids.as_ref().is_none_or(|ids| whole_rows && shape::has_other_types(shape, ids, columns)) {
         request_snapshot(entry, &capture.runner.spec);
     }
     ids.unwrap_or_default()

@@ -89,6 +89,14 @@ pub fn column_ids(shape: &TableShape, table: &Table, columns: &[Column]) -> Opti
     if candidates.len() == 1 { candidates.pop_first() } else { None }
 }
 
+/// Whether a change has a column in another type than the shape. It may have its old type again by today.
+pub fn has_other_types(shape: &TableShape, ids: &[u32], columns: &[Column]) -> bool {
+    let is_other = |(id, column): (&u32, &Column)| {
+        shape.columns.get(*id as usize - 1).is_some_and(|class| *class != type_class(&column.type_name))
+    };
+    ids.iter().zip(columns).any(is_other)
+}
+
 /// Like [`column_ids`], for a table that the catalog no longer has.
 pub fn stored_ids(shape: &TableShape, columns: &[Column]) -> Option<Vec<u32>> {
     (names_hash(columns) == shape.names).then(|| live_ids(shape))

@@ -121,7 +121,10 @@ impl Table {
         })?;
         let directory = |name| {
             let path = metadata.properties().get(&directory_property(name))?.trim_end_matches('/');
-            storage.key(path).is_ok_and(|key| !key.is_empty()).then(|| (name, path.to_owned()))
+            storage
+                .key(path)
+                .is_ok_and(|key| key.split('/').all(|part| !matches!(part, "" | "..")))
+                .then(|| (name, path.to_owned()))
         };
         let directories = [DATA, METADATA].into_iter().filter_map(directory).collect();
         let (positions, writer_id) =

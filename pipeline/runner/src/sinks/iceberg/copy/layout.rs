@@ -101,6 +101,8 @@ impl<'a> Draft<'a> {
             for (column, mapping) in mappings.into_iter().enumerate() {
                 if self.layout.origins[origin].columns[mapping].name != version.names[column] {
                     self.claim_name(version, &ids, column);
+                    // A table that comes back must name the field again.
+                    self.forget_names(ids[column]);
                     self.layout.origins[origin].columns[mapping].name.clone_from(&version.names[column]);
                 }
             }
@@ -182,9 +184,13 @@ impl<'a> Draft<'a> {
             return self.rename(id, self.spare_name(&name, id));
         }
         self.rename(holder.id, self.spare_name(&holder.name, holder.id));
-        let mappings = self.layout.origins.iter_mut().flat_map(|origin| &mut origin.columns);
-        mappings.filter(|mapping| mapping.field == holder.id).for_each(|mapping| mapping.name.clear());
+        self.forget_names(holder.id);
         self.rename(id, name);
+    }
+
+    fn forget_names(&mut self, field: i32) {
+        let mappings = self.layout.origins.iter_mut().flat_map(|origin| &mut origin.columns);
+        mappings.filter(|mapping| mapping.field == field).for_each(|mapping| mapping.name.clear());
     }
 
     fn rename(&mut self, id: i32, name: String) {

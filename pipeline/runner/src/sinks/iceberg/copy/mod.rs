@@ -126,6 +126,17 @@ impl IcebergCopy {
         self.has_read_registry.load(Ordering::Relaxed).then(|| self.known_tables().into_iter().map(progress).collect())
     }
 
+    /// Whether the table has an event of this pass, from any worker.
+    pub async fn has_table(&self, name: &TableName) -> Result<bool, Stall> {
+        let table = self.table(name);
+        let has_event = || table.progress().is_some_and(|progress| progress.generation > 0);
+        if !has_event() {
+            let _turn = self.turns.acquire().await.expect("never closed");
+            table.load().await.map_err(|stall| naming(name, stall))?;
+        }
+        Ok(has_event())
+    }
+
     /// Marks these generations as complete, or as missed. Call it after all shards have passed the records that the stream had
     /// when [`progress`](IcebergCopy::progress) returned them.
     pub async fn conclude(&self, awaited: BTreeMap<TableName, CopyProgress>) -> Result<(), Stall> {

@@ -7,15 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::Change;
 use crate::context::Context;
-use crate::sinks::NO_SNAPSHOT;
 use crate::sinks::iceberg::catalog::Table;
+use crate::sinks::{NO_SNAPSHOT, SHARED_TABLE};
 use crate::stall::Stall;
+
+const PROPERTY_PREFIX: &str = "braid.copy.";
 
 /// A property of the table, for each delivery. A stored format.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct CopyProgress {
     /// A reset may skip events, so it begins anew.
     pass: u32,
+    /// The uid of the source that the generation is from.
+    source: String,
     pub(super) generation: u64,
     /// The ids of the key's columns, in ascending order.
     key: Vec<u32>,
@@ -30,6 +34,9 @@ pub struct CopyProgress {
     is_dropped: bool,
     /// Why this generation's events are passed over.
     problem: Option<String>,
+    /// The copy of another source has written a newer generation, which hides this one's rows.
+    #[serde(skip)]
+    is_hidden: bool,
 }
 
 impl CopyProgress {
@@ -37,6 +44,7 @@ impl CopyProgress {
     pub fn reason(&self) -> Option<&str> {
         match &self.problem {
             _ if self.is_dropped => None,
+            _ if self.is_hidden => Some(SHARED_TABLE),
             Some(problem) => Some(problem),
             None => (self.is_missed && !self.has_beginning).then_some(NO_SNAPSHOT),
         }
@@ -59,7 +67,13 @@ impl CopyProgress {
                 "the table has seen a later reset: if this cluster was restored, reset the delivery".into(),
             ));
         }
-        Ok(if stored.pass == context.pass { stored } else { fresh })
+        if stored.pass < context.pass {
+            return Ok(fresh);
+        }
+        let others = table.metadata.properties().iter().filter(|(key, _)| key.starts_with(PROPERTY_PREFIX));
+        let mut others = others.flat_map(|(_, json)| serde_json::from_str::<CopyProgress>(json));
+        let is_hidden = others.any(|other| other.source != stored.source && other.generation > stored.generation);
+        Ok(CopyProgress { is_hidden, ..stored })
     }
 
     pub(super) fn to_property(&self, context: &Context) -> (String, String) {
@@ -69,7 +83,8 @@ impl CopyProgress {
     pub(super) fn observe(&mut self, change: &Change) {
         let tracked = &change.version.tracked;
         if tracked.generation > self.generation {
-            *self = CopyProgress { pass: self.pass, generation: tracked.generation, ..CopyProgress::default() };
+            let source = tracked.source.clone();
+            *self = CopyProgress { pass: self.pass, source, generation: tracked.generation, ..CopyProgress::default() };
         }
         if tracked.generation < self.generation {
             return;
@@ -100,7 +115,7 @@ impl CopyProgress {
 }
 
 fn property(context: &Context) -> String {
-    format!("braid.copy.{}", context.uid)
+    format!("{PROPERTY_PREFIX}{}", context.uid)
 }
 
 #[cfg(test)]
@@ -110,7 +125,7 @@ mod tests {
     #[test]
     fn progress_has_golden_text() {
         let golden = concat!(
-            r#"{"pass":1,"generation":5,"key":[1,2],"has_beginning":true,"is_loaded":true,"is_complete":false,"#,
+            r#"{"pass":1,"source":"u","generation":5,"key":[1,2],"has_beginning":true,"is_loaded":true,"is_complete":false,"#,
             r#""is_missed":false,"is_dropped":false,"problem":"why"}"#
         );
         let progress: CopyProgress = serde_json::from_str(golden).unwrap();

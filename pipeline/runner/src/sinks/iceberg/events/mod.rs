@@ -73,6 +73,9 @@ impl<'a> Adapter<'a> {
     /// `None` if the record stays as it is.
     fn rewrite(&mut self, data: &[u8], event: &Event<'a>) -> Option<Bytes> {
         let definition = event.source.definition?.get();
+        if event.after.is_none() {
+            self.type_partitions(definition);
+        }
         let mut unfit = Object::default();
         let mut images = BTreeMap::new();
         for (side, image) in [("before", event.before), ("after", event.after)] {
@@ -91,6 +94,17 @@ impl<'a> Adapter<'a> {
             record.push(UNFIT, &unfit.finish());
         }
         Some(record.finish().into())
+    }
+
+    /// A table's first event may be a truncation, and the columns of its partitions must not be guessed.
+    fn type_partitions(&mut self, definition: &str) {
+        let paths = self.settings.partition_by.iter().filter_map(|field| field.column.strip_prefix("after."));
+        let untyped = Vec::from_iter(paths.filter(|name| self.member("after", name).is_none()).map(str::to_owned));
+        for name in untyped {
+            if let Some(Target::Unseen(wanted)) = unseen_targets(definition).and_then(|mut all| all.remove(&name)) {
+                self.resolve("after", &name, &wanted);
+            }
+        }
     }
 
     fn rewrite_image(
@@ -147,9 +161,13 @@ impl<'a> Adapter<'a> {
                 return Target::Typed(data_type.clone());
             }
         }
-        Target::Other {
-            takes_strings: matches!(self.member(side, name), Some(Type::Scalar(Scalar::String | Scalar::Json))),
-        }
+        let column = self.columns.fields.iter().find(|field| field.name == side).map(|field| &field.data_type);
+        let holder = match column {
+            Some(Type::Struct(_)) => self.member(side, name),
+            Some(Type::Map(value)) => Some(&**value),
+            whole => whole,
+        };
+        Target::Other { takes_strings: matches!(holder, Some(Type::Scalar(Scalar::String | Scalar::Json))) }
     }
 
     /// Adds a field to the given ones, if the table can have it. Returns whether it can.
