@@ -27,7 +27,7 @@ pub enum Command {
     ///   braid source create shop --from postgres://braid@db.example/shop \
     ///     --table public.orders --stream orders --password-env PGPASSWORD
     ///   braid source create shop --from postgres://braid@db.example/shop \
-    ///     --table 'public.*' --stream shop --copy-to postgres://braid@copy.example/shop
+    ///     --table 'public.*' --stream shop --copy-to postgres://braid@dw.example/dw
     #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
     #[command(mut_arg("from", |from| from.required(true)), mut_arg("table", |table| table.required(true)))]
     #[command(mut_arg("remove_table", |flag| flag.hide(true)))]

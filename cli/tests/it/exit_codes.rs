@@ -129,6 +129,7 @@ const ASKING: &[&[&str]] = &[
     &["source", "resolve", "r", "--reload"],
     &["source", "tag", "r", "a=b"],
     &["source", "update", "r", "--table", "t"],
+    &["source", "verify", "r"],
     &["sql", "FROM s"],
     &["schema", "set", "s", "a:int"],
     &["schema", "infer", "s"],

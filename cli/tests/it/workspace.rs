@@ -271,20 +271,22 @@ fn the_client_needs_no_rocksdb() {
 }
 
 #[test]
-fn only_the_worker_needs_the_libraries_for_tables() {
-    let tree = cargo("tree -p braid-node -p braid-sim -p braid-cli -e normal,build --prefix none");
+fn the_node_and_the_cli_need_no_library_for_tables() {
+    let tree = cargo("tree -p braid-node -p braid-cli -e normal,build --prefix none");
     let is_for_tables = |line: &&str| ["iceberg", "arrow", "postgres"].iter().any(|name| line.starts_with(name));
     assert_eq!((tree.contains("braid-pipeline "), tree.lines().find(is_for_tables)), (true, None));
 }
 
-/// They would use its unoptimized instances of generic functions, such as those of atomics and slices.
+/// They would use its unoptimized instances of generic functions, such as those of atomics and slices. The libraries for tables
+/// lend theirs only to the simulator's workers and checkers, which take little of its time.
 #[test]
 fn in_ci_the_node_and_the_simulator_link_no_unoptimized_crate() {
     let read =
         |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).unwrap();
     let (manifest, wrapper) = (read("Cargo.toml"), read(".ci/rustc"));
     let optimized = wrapper.lines().find_map(|line| line.strip_prefix("simulated=")).unwrap().trim_matches('\'');
-    let tree = cargo("tree -p braid-node -p braid-sim -e normal,no-proc-macro --prefix none");
+    let tree =
+        cargo("tree -p braid-node -p braid-sim -e normal,no-proc-macro --prefix none --prune iceberg --prune parquet");
     let is_linked = |spec: &&str| {
         let (name, version) = spec.split_once('@').unwrap_or((spec, ""));
         tree.lines().any(|line| line.starts_with(&format!("{name} v{version}")))

@@ -170,9 +170,10 @@ async fn a_deleted_streams_space_comes_back_beside_another_stream() {
         let files = fs::read_dir(cluster.data_dir(node).join("groups/1")).unwrap();
         files.filter_map(|it| Some(it.ok()?.metadata().ok()?.blocks() * 512)).sum()
     };
-    let before: Vec<u64> = (0..3).map(held).collect();
+    // A follower may not have all records yet.
+    let before = (0..3).map(held).max().unwrap();
     delete(&mut client, "s").await;
-    eventually("the space to be free", || (0..3).all(|node| held(node) * 2 < before[node]).then_some(())).await;
+    eventually("the space to be free", || (0..3).all(|node| held(node) * 2 < before).then_some(())).await;
 
     // A start reads the log as it is now.
     cluster.stop(2).await;

@@ -12,14 +12,15 @@ fn each_destination_gets_each_record_once_while_workers_fail() {
     for target in [Target::JsonFiles, Target::Iceberg, Target::Table] {
         let fits =
             |seed: &u64| Plan::draw(*seed, Profile::Deliveries).delivery.is_some_and(|plan| plan.target == target);
-        let seed = (1..).find(fits).unwrap().to_string();
-        let mut simulator = Command::new(env!("CARGO_BIN_EXE_braid-sim"));
-        let output = simulator.args(["--profile", "deliveries", "--seed", &seed]).output().unwrap();
-        let report = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{target:?}: {report}");
-        for sign in ["nothing was violated", "delivery replayed", " worker "] {
-            assert!(report.contains(sign), "{target:?} lacks {sign:?}: {report}");
-        }
+        // Not every run has a replay and a fault of a worker.
+        let has_both = |seed: u64| {
+            let mut simulator = Command::new(env!("CARGO_BIN_EXE_braid-sim"));
+            let output = simulator.args(["--profile", "deliveries", "--seed", &seed.to_string()]).output().unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(output.status.success() && report.contains("nothing was violated"), "{target:?}: {report}");
+            report.contains("delivery replayed") && report.contains(" worker ")
+        };
+        assert!((1..).filter(fits).take(10).any(has_both), "{target:?}");
     }
 }
 

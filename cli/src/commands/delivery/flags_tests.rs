@@ -36,7 +36,7 @@ fn example(flag: &str) -> &'static str {
         "rotation" => "week",
         "backup-to" | "errors-to" => "file:///copy",
         "attribute" | "backup-option" | "errors-option" => "format=raw",
-        "gzip" | "short-names" | "keep-partition-columns" | "keep-slashes" => "",
+        "drops" | "gzip" | "short-names" | "keep-partition-columns" | "keep-slashes" => "",
         _ => "x",
     }
 }
