@@ -11,6 +11,7 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
+import copies
 import measurements
 import queries
 import sources
@@ -18,7 +19,7 @@ import tables
 from dev_cluster import dev_cluster
 from measurements import Result
 
-PARTS = measurements.PARTS | queries.PARTS | sources.PARTS | tables.PARTS
+PARTS = measurements.PARTS | queries.PARTS | sources.PARTS | copies.PARTS | tables.PARTS
 
 
 def main() -> int:

@@ -39,6 +39,15 @@ def test_all_tables_arrive_with_their_keys_and_types(cluster, cli, stream, shop,
     assert "shop" not in run(cluster, "doctor")[1]
 
 
+def test_an_insert_replaces_a_row_that_the_copy_has_already(cli, stream, shop, warehouse):
+    shop(SHOP)
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "users")
+    warehouse("INSERT INTO users VALUES (3, 'stray')")
+    shop("INSERT INTO users VALUES (3, 'Cy'), (4, 'Di')")
+    expect_equal(shop, warehouse, "users")
+
+
 def test_a_truncation_empties_only_its_table(cli, stream, shop, warehouse):
     shop(SHOP)
     copy_database(cli, shop, stream, warehouse)

@@ -12,6 +12,8 @@ use crate::schemas::Version;
 use crate::units::{parse_bytes, parse_ms};
 
 const COPY_INTERVAL_MS: u64 = 1_000;
+/// Each table of a batch costs a statement.
+const COPY_BATCH_BYTES: u64 = 16 << 20;
 
 #[derive(clap::Args)]
 pub struct DeliveryOptions {
@@ -25,7 +27,7 @@ pub struct DeliveryOptions {
     /// Write a shard's batch when its first record has waited this long [default: 10s; 1s for a database copy in PostgreSQL]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
     every: Option<u64>,
-    /// Write it earlier at this size [default: 64MiB for files, otherwise 5MiB]
+    /// Write it earlier at this size [default: 64MiB for files, 16MiB for a database copy in PostgreSQL, otherwise 5MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     batch_bytes: Option<u64>,
     /// Move records to the error stream once the destination has been unavailable this long [default: wait]
@@ -239,6 +241,7 @@ impl StepFlags {
 fn apply_copy_defaults(spec: &mut Delivery) {
     if postgres(spec).is_some() {
         spec.interval_ms = Some(COPY_INTERVAL_MS);
+        spec.batch_bytes = Some(COPY_BATCH_BYTES);
     } else if let Some(files) = files(spec) {
         files.format = Format::Parquet.into();
         files.iceberg.get_or_insert_default();

@@ -67,6 +67,7 @@ impl<'a> Capture<'a> {
         let mut sql = runner.connect(Mode::Sql).await?;
         let output = Output::open(runner, lease, leased).await?;
         let server = Server::read(&mut sql).await?;
+        Table::prepare_read_one(&mut sql, runner.publication()).await?;
         // Without the server's conversion, it would not find a publication with another name.
         let transcoder = if runner.publication().is_ascii() { Transcoder::new(&server.encoding) } else { None };
         Ok(Capture {
@@ -140,7 +141,7 @@ impl<'a> Capture<'a> {
 
     /// As it is now. `None` if it was dropped.
     pub async fn read_table(&mut self, oid: u32) -> Result<Option<Table>, Stall> {
-        Table::read_one(&mut self.sql, self.runner.publication(), oid).await
+        Table::read_one(&mut self.sql, oid).await
     }
 
     async fn read_catalog(&mut self) -> Result<(), Stall> {

@@ -15,6 +15,9 @@ const STRICT_IDENTITY_VERSION: u32 = 180_000;
 /// Each event repeats its columns' defaults.
 const DEFAULT_BYTES_MAX: usize = 256;
 
+/// The name of a prepared statement.
+const ONE_TABLE: &str = "one_table";
+
 const SERVER: &str = "
     SELECT current_setting('server_version_num')::int AS version, current_setting('wal_level') AS wal_level,
         current_setting('server_encoding') AS encoding,
@@ -228,14 +231,19 @@ impl Table {
             let is_table = "relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^pg_'";
             conditions.push(format!("{is_table} AND nspname LIKE {schema} AND relname LIKE {table}"));
         }
-        Table::select(connection, publication, &conditions.join(" OR ")).await
+        connection.select(&Table::query(publication, &conditions.join(" OR "))).await
     }
 
-    pub async fn read_one(connection: &mut Connection, publication: &str, oid: u32) -> Result<Option<Table>, Stall> {
-        Ok(Table::select(connection, publication, &format!("c.oid = {oid}::oid")).await?.pop())
+    /// The replication stream describes each table on every connection, and again after each vacuum.
+    pub async fn prepare_read_one(connection: &mut Connection, publication: &str) -> Result<(), Stall> {
+        connection.prepare(ONE_TABLE, &Table::query(publication, "c.oid = $1::oid")).await
     }
 
-    async fn select(connection: &mut Connection, publication: &str, filter: &str) -> Result<Vec<Table>, Stall> {
+    pub async fn read_one(connection: &mut Connection, oid: u32) -> Result<Option<Table>, Stall> {
+        Ok(connection.select_prepared(ONE_TABLE, oid).await?.pop())
+    }
+
+    fn query(publication: &str, filter: &str) -> String {
         let tables = TABLES
             .replace("COPY_TYPE", COPY_TYPE)
             .replace("TYPE_PARTS", TYPE_PARTS)
@@ -243,9 +251,7 @@ impl Table {
             .replace("IDENTITY_OF_LEAF", &IDENTITY.replace("CLASS", "leaf"))
             .replace("DEFAULT_BYTES_MAX", &DEFAULT_BYTES_MAX.to_string());
         let wanted = escape_literal(publication);
-        connection
-            .select(&format!("WITH wanted AS (SELECT {wanted}::name) {tables} WHERE {filter} ORDER BY 2, 3"))
-            .await
+        format!("WITH wanted AS (SELECT {wanted}::name) {tables} WHERE {filter} ORDER BY 2, 3")
     }
 
     pub fn name(&self) -> TableName {

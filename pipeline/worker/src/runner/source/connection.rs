@@ -179,7 +179,20 @@ impl Connection {
 
     /// Reads each row into a struct, by the names of the columns.
     pub async fn select<T: DeserializeOwned>(&mut self, sql: &str) -> Result<Vec<T>, Stall> {
-        let rows = self.query(&format!("SELECT to_json(result) FROM ({sql}) AS result")).await?;
+        self.parse_rows(&as_json(sql)).await
+    }
+
+    /// Prepares a `select` whose planning takes longer than its execution.
+    pub async fn prepare(&mut self, name: &str, sql: &str) -> Result<(), Stall> {
+        self.query(&format!("PREPARE {name} AS {}", as_json(sql))).await.map(drop)
+    }
+
+    pub async fn select_prepared<T: DeserializeOwned>(&mut self, name: &str, parameter: u32) -> Result<Vec<T>, Stall> {
+        self.parse_rows(&format!("SET LOCAL plan_cache_mode = force_generic_plan; EXECUTE {name}({parameter})")).await
+    }
+
+    async fn parse_rows<T: DeserializeOwned>(&mut self, sql: &str) -> Result<Vec<T>, Stall> {
+        let rows = self.query(sql).await?;
         rows.iter().map(|row| serde_json::from_str(&row.concat()).map_err(|error| self.stall(error))).collect()
     }
 
@@ -316,4 +329,8 @@ async fn connect(config: &Config) -> Result<Box<dyn Socket>, Failure> {
         b'N' => Err("it does not offer TLS".into()),
         _ => Err("this is no PostgreSQL server".into()),
     }
+}
+
+fn as_json(sql: &str) -> String {
+    format!("SELECT to_json(result) FROM ({sql}) AS result")
 }

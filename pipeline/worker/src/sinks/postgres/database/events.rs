@@ -25,6 +25,8 @@ pub struct Event {
     pub number: u64,
     pub table: Arc<TableVersion>,
     pub action: Action,
+    /// An insert, or a row of a snapshot. The copy is unlikely to have its key.
+    pub is_new: bool,
 }
 
 pub enum Action {
@@ -92,7 +94,7 @@ fn parse<'a>(
         _ => return Err(format!("the event's op {op:?} is unknown, or lacks its row")),
     };
     let name = TableName { schema: origin.schema.into(), table: origin.table.into() };
-    Ok(Some((name, Event { number: origin.number, table, action })))
+    Ok(Some((name, Event { number: origin.number, table, action, is_new: matches!(op, "r" | "c") })))
 }
 
 impl TableVersion {

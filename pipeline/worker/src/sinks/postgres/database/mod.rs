@@ -66,7 +66,7 @@ pub struct DatabaseCopy {
 
 /// One table's part of a batch.
 struct Write {
-    name: String,
+    table: TableName,
     statements: Vec<Statement>,
     /// The changes that they apply.
     changes: u64,
@@ -100,7 +100,6 @@ impl DatabaseCopy {
         self.lock(session).await?;
         let names = Vec::from_iter(tables.keys().map(TableName::to_string));
         let mut states = self.states.load(session, Some(&names)).await?;
-        let mut writes = Vec::new();
         for ((table, events), name) in tables.iter().zip(names) {
             let editor = Editor::new(self, session, table);
             let mut state = match states.remove(&name) {
@@ -108,12 +107,18 @@ impl DatabaseCopy {
                 None => editor.inherit().await?,
             };
             follow(&editor, session, &mut state, events).await?;
-            writes.extend(Write::new(&editor, &name, &state, events));
             states.insert(name, state);
         }
+        let plan = |table: &TableName, inserts| {
+            let (editor, name) = (Editor::new(self, session, table), table.to_string());
+            Write::new(&editor, table, &states[&name], &tables[table], inserts)
+        };
+        let writes = Vec::from_iter(tables.keys().filter_map(|table| plan(table, true)));
         let mut applied: u64 = writes.iter().map(|write| write.changes).sum();
-        for (write, reason) in isolate(session, &writes, |writes| execute(session, writes)).await? {
-            states.get_mut(&write.name).expect("it was inserted above").problem = Some(reason);
+        let refused = isolate(session, &writes, |writes| execute(session, writes)).await?;
+        let retries = Vec::from_iter(refused.into_iter().filter_map(|(write, _)| plan(&write.table, false)));
+        for (write, reason) in isolate(session, &retries, |writes| execute(session, writes)).await? {
+            states.get_mut(&write.table.to_string()).expect("it was inserted above").problem = Some(reason);
             applied -= write.changes;
         }
         self.states.store(session, &states).await?;
@@ -249,14 +254,24 @@ async fn attempt(
 
 impl Write {
     /// `None` if the table takes no rows.
-    fn new(editor: &Editor<'_>, name: &str, state: &TableState, events: &[Event]) -> Option<Write> {
+    fn new(
+        editor: &Editor<'_>,
+        name: &TableName,
+        state: &TableState,
+        events: &[Event],
+        inserts: bool,
+    ) -> Option<Write> {
         let (table, layout) = match (&state.problem, &state.staged, &state.live) {
             (None, Some(staged), _) => (&editor.staged, staged),
             (None, None, Some(live)) if !state.is_inherited => (&editor.live, live),
             _ => return None,
         };
         let changes = current(state, events).filter(|event| !matches!(event.action, Action::Announce)).count() as u64;
-        Some(Write { name: name.into(), statements: rows::statements(table, layout, current(state, events)), changes })
+        Some(Write {
+            table: name.clone(),
+            statements: rows::statements(table, layout, current(state, events), inserts),
+            changes,
+        })
     }
 }
 

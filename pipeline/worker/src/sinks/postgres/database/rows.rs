@@ -17,24 +17,49 @@ pub struct Statement {
 /// What a batch leaves of a key. It has a cell for each of the layout's columns.
 struct Outcome {
     is_deleted: bool,
+    /// As its first event says.
+    is_new: bool,
     cells: Vec<Cell>,
 }
 
 /// Deletes come first, because they free unique values.
-pub fn statements<'a>(table: &str, layout: &Layout, events: impl Iterator<Item = &'a Event>) -> Vec<Statement> {
-    let mut groups: BTreeMap<(bool, Vec<usize>), Vec<Vec<Cell>>> = BTreeMap::new();
-    for Outcome { is_deleted, mut cells } in fold(layout, events) {
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Verb {
+    Delete,
+    Put,
+    Insert,
+}
+
+/// With `inserts`, new keys take a plain `INSERT`, which is faster, but fails if the table has one of them after all.
+pub fn statements<'a>(
+    table: &str,
+    layout: &Layout,
+    events: impl Iterator<Item = &'a Event>,
+    inserts: bool,
+) -> Vec<Statement> {
+    let mut groups: BTreeMap<(Verb, Vec<usize>), Vec<Vec<Cell>>> = BTreeMap::new();
+    for Outcome { is_deleted, is_new, mut cells } in fold(layout, events) {
+        let verb = match (is_deleted, is_new && inserts) {
+            (true, _) => Verb::Delete,
+            (false, true) => Verb::Insert,
+            (false, false) => Verb::Put,
+        };
         let is_sent = |index: &usize| {
             if is_deleted { layout.key.contains(&layout.columns[*index].id) } else { cells[*index] != Cell::Unknown }
         };
         let sent = Vec::from_iter((0..cells.len()).filter(is_sent));
         let values = Vec::from_iter(sent.iter().map(|index| std::mem::replace(&mut cells[*index], Cell::Null)));
-        let arrays = groups.entry((!is_deleted, sent)).or_insert_with(|| vec![Vec::new(); values.len()]);
+        let arrays = groups.entry((verb, sent)).or_insert_with(|| vec![Vec::new(); values.len()]);
         arrays.iter_mut().zip(values).for_each(|(array, value)| array.push(value));
     }
-    let statement = |((is_put, sent), arrays): ((bool, Vec<usize>), _)| {
+    let statement = |((verb, sent), arrays): ((Verb, Vec<usize>), _)| {
         let writer = Writer { table, layout, sent: sent.iter().map(|index| &layout.columns[*index]).collect() };
-        Statement { sql: if is_put { writer.put() } else { writer.delete() }, arrays }
+        let sql = match verb {
+            Verb::Delete => writer.delete(),
+            Verb::Put => writer.put(),
+            Verb::Insert => writer.insert(),
+        };
+        Statement { sql, arrays }
     };
     groups.into_iter().map(statement).collect()
 }
@@ -49,7 +74,7 @@ fn fold<'a>(layout: &Layout, events: impl Iterator<Item = &'a Event>) -> Vec<Out
         let mut cells = arrange(layout, &event.table.layout, given);
         let position = *positions.entry(key).or_insert(outcomes.len());
         let Some(earlier) = outcomes.get_mut(position) else {
-            outcomes.push(Outcome { is_deleted, cells });
+            outcomes.push(Outcome { is_deleted, is_new: event.is_new, cells });
             continue;
         };
         for ((cell, before), column) in cells.iter_mut().zip(&earlier.cells).zip(&layout.columns) {
@@ -59,7 +84,7 @@ fn fold<'a>(layout: &Layout, events: impl Iterator<Item = &'a Event>) -> Vec<Out
                 _ => {}
             }
         }
-        *earlier = Outcome { is_deleted, cells };
+        *earlier = Outcome { is_deleted, is_new: earlier.is_new, cells };
     }
     outcomes
 }
@@ -98,13 +123,14 @@ impl Writer<'_> {
         )
     }
 
-    fn put(&self) -> String {
+    fn insert(&self) -> String {
         let (table, input) = (self.table, self.input());
-        let names = join(&self.sent, ", ", |column| quote(&column.name));
-        let insert = format!(
-            "INSERT INTO {table} AS target ({names}) OVERRIDING SYSTEM VALUE SELECT {} FROM {input}",
-            join(&self.sent, ", ", value)
-        );
+        let (names, values) = (join(&self.sent, ", ", |column| quote(&column.name)), join(&self.sent, ", ", value));
+        format!("INSERT INTO {table} AS target ({names}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {input}")
+    }
+
+    fn put(&self) -> String {
+        let (table, input, insert) = (self.table, self.input(), self.insert());
         let is_whole = self.layout.current().all(|column| self.sent.iter().any(|sent| sent.id == column.id));
         if is_whole {
             return format!("{insert} {}", on_conflict(self.layout, &self.sent));
