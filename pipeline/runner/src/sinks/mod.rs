@@ -17,7 +17,7 @@ mod leases;
 pub mod requests;
 
 use async_trait::async_trait;
-use braid_pipeline::Loaded;
+use braid_pipeline::{DatabaseCopy, Loaded};
 use futures_util::future::BoxFuture;
 
 use crate::batch::{Attempt, Batch, BatchId, Rejection};
@@ -61,6 +61,11 @@ pub trait Sink: Send + Sync {
     fn former_destination(&self, _receipt: &[u8]) -> Option<String> {
         None
     }
+}
+
+/// How a source names itself in its events. A delivery's spec may put an account and a region before that.
+pub fn source_in_events(copy: &DatabaseCopy) -> String {
+    copy.source.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 pub enum Continuation {

@@ -42,7 +42,7 @@ use crate::batch::{Attempt, Batch, BatchId};
 use crate::context::Context;
 use crate::sinks::files::parquet::dialect::Dialect;
 use crate::sinks::files::store::{IfExists, concurrently};
-use crate::sinks::{Claim, Continuation, Leases, Prepared, Recovered, Sink, Transaction};
+use crate::sinks::{Claim, Continuation, Leases, Prepared, Recovered, Sink, Transaction, source_in_events};
 use crate::stall::Stall;
 
 /// Tables in progress for all shards. Each has its metadata, its rows and an encoded file in memory.
@@ -107,7 +107,7 @@ impl IcebergCopy {
         Ok(Arc::new_cyclic(|this| IcebergCopy {
             this: this.clone(),
             context: context.clone(),
-            source: spec.copy.as_ref().expect("the caller has chosen this sink by it").source.clone(),
+            source: source_in_events(spec.copy.as_ref().expect("the caller has chosen this sink by it")),
             spec: tables.clone(),
             settings: Arc::new(settings),
             receipts: Arc::new(Receipts::new(context, storage.store.clone(), leases)),

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use braid_env::time::wall_ms;
 use braid_pipeline::TableName;
 use braid_pipeline::change::Phase;
+use braid_runner::sinks::source_in_events;
 use braid_stream::limits::RETENTION_MS_MIN;
 use futures_util::future::join_all;
 use tokio_postgres::Error;
@@ -74,7 +75,7 @@ struct Write {
 
 impl DatabaseCopy {
     pub fn new(context: &Context, spec: &braid_pipeline::DatabaseCopy) -> DatabaseCopy {
-        let source = spec.source.rsplit('/').next().unwrap_or_default().to_owned();
+        let source = source_in_events(spec);
         let states = States { delivery: delivery_key(&context.uid, context.pass), source };
         DatabaseCopy { context: context.clone(), states, drops: spec.drops }
     }
