@@ -126,7 +126,7 @@ pub(crate) fn remedies(state: &State, name: &str) -> Vec<(&'static str, String)>
     let Some(blocker) = state.blocker() else { return Vec::new() };
     // Only the worker knows which tables are affected.
     let mut quoted = state.reason().unwrap_or_default().split('`');
-    let reload = quoted.rfind(|text| text.starts_with("braid source resolve ")).map(escaped);
+    let reload = quoted.rfind(|text| is_reload_command(text)).map(escaped);
     let remedies: &[_] = match blocker {
         Blocker::LostRows => &[("Restore a later state of the database, or go on without these rows:", "accept-loss")],
         Blocker::LostPositions => &[
@@ -157,9 +157,34 @@ pub(crate) fn remedies(state: &State, name: &str) -> Vec<(&'static str, String)>
     remedies.iter().map(|(instruction, flag)| (*instruction, format!("braid {kind} resolve {name} --{flag}"))).collect()
 }
 
+/// Whether a shell would only run `braid source resolve`. A reason also quotes tables' names, which may hold backticks.
+fn is_reload_command(text: &str) -> bool {
+    let Some(arguments) = text.strip_prefix("braid source resolve ") else { return false };
+    let mut characters = arguments.chars();
+    let mut is_quoted = false;
+    while let Some(character) = characters.next() {
+        match character {
+            '\'' => is_quoted = !is_quoted,
+            _ if is_quoted || character.is_alphanumeric() || " _-./".contains(character) => {}
+            '\\' if characters.next() == Some('\'') => {}
+            _ => return false,
+        }
+    }
+    !is_quoted
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tables_name_never_becomes_a_command() {
+        assert!(is_reload_command("braid source resolve shop --reload --table public.orders"));
+        assert!(is_reload_command(r#"braid source resolve shop --reload --table 'public."$(it'\''s)"'"#));
+        assert!(!is_reload_command("braid source resolve shop; reboot"));
+        assert!(!is_reload_command(r#"braid source resolve shop --reload --table 'public."a"#));
+        assert!(!is_reload_command(r"braid source resolve '\'' '; reboot; ' '\''"));
+    }
 
     fn report(version: u64, ready: bool, waiting: Option<&str>) -> WorkerReport {
         let mut report = WorkerReport::default();
