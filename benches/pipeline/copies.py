@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from dev_cluster import SCRIPTS, Cluster
 from measurements import MIB, Result
-from sources import HOSTS, sql
+from sources import HOSTS, insert, sql
 
 TABLES = [f"t{nth}" for nth in range(200)]
 COLUMNS = "id bigserial PRIMARY KEY, placed timestamptz DEFAULT now(), n int, note text"
@@ -86,11 +86,6 @@ def copied_tables(cluster: Cluster) -> Iterator[str]:
 
 def create_tables(url: str) -> None:
     sql(url, "".join(f"CREATE TABLE {table} ({COLUMNS});" for table in TABLES))
-
-
-def insert(table: str, rows: int, note_bytes: int) -> str:
-    note = f"rpad('', {note_bytes}, md5(n::text))"
-    return f"INSERT INTO {table} (n, note) SELECT n, {note} FROM generate_series(1, {rows}) n"
 
 
 def subscribe(server: str) -> None:

@@ -21,7 +21,8 @@ def rate(cluster: Cluster, scale: float) -> Result:
         publication = sql(url, "SELECT pubname FROM pg_publication")
         sql(url, "SELECT pg_create_logical_replication_slot('peer', 'pgoutput')")
         for turn in range(1, 4):
-            sql(url, f"DO $$ BEGIN FOR t IN 1..{transactions} LOOP {insert(each, 100)}; COMMIT; END LOOP; END $$")
+            statement = insert("orders", each, 100)
+            sql(url, f"DO $$ BEGIN FOR t IN 1..{transactions} LOOP {statement}; COMMIT; END LOOP; END $$")
             end = sql(url, "CHECKPOINT; SELECT pg_current_wal_lsn()")
             flags = ["--start", "--slot=peer", f"--endpos={end}", f"--file={cluster.home}/peer", f"--dbname={url}"]
             options = ["--option=proto_version=1", f"--option=publication_names={publication}"]
@@ -40,7 +41,7 @@ def rate(cluster: Cluster, scale: float) -> Result:
 def memory(cluster: Cluster, scale: float) -> Result:
     rows, memory_mib = math.ceil(1_000_000 * scale), 128
     with captured_table(cluster) as url, cluster.worker(f"{HOSTS}memory_bytes = {memory_mib * MIB}") as worker:
-        sql(url, insert(rows, 1_000))
+        sql(url, insert("orders", rows, 1_000))
         drain(cluster, worker, rows)
         return Result("the worker's peak RSS, MiB", worker.peak_rss_mib(), memory_mib, {"transaction_gb": rows / 1e6})
 
@@ -66,9 +67,9 @@ def captured_table(cluster: Cluster) -> Iterator[str]:
         yield url
 
 
-def insert(rows: int, note_bytes: int) -> str:
+def insert(table: str, rows: int, note_bytes: int) -> str:
     note = f"rpad('', {note_bytes}, md5(n::text))"
-    return f"INSERT INTO orders (n, note) SELECT n, {note} FROM generate_series(1, {rows}) n"
+    return f"INSERT INTO {table} (n, note) SELECT n, {note} FROM generate_series(1, {rows}) n"
 
 
 def sql(url: str, statement: str) -> str:

@@ -90,7 +90,8 @@ fn mixture(delivery: &Delivery, first: &Source, second: &Source) -> Option<Harm>
     if delivery.upsert.is_none() || first.stream != delivery.stream || second.stream != delivery.stream {
         return None;
     }
-    let (first, second) = (first.selection(), second.selection());
+    let first = first.selection();
+    let second = second.selection();
     let table = match delivery.chosen_table() {
         Some(name) => (first.has(&name) && second.has(&name)).then(|| name.to_string()),
         None => first.overlap(&second),

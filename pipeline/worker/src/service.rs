@@ -76,7 +76,8 @@ fn reports(supervisor: &Supervisor, config_problem: Option<&Stall>) -> Vec<Worke
 }
 
 fn reload(source: &ConfigSource, worker: &mut Arc<Worker>, supervisor: &Supervisor) -> Result<(), Stall> {
-    let (new, old) = (source.load()?, &worker.config);
+    let new = source.load()?;
+    let old = &worker.config;
     if new == *old && worker.egress.has_current_cas(&new)? {
         return Ok(());
     }

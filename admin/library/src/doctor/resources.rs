@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Finding, Step, Urgency, unexamined};
 use crate::Error;
-use crate::resources::{Positions, State, failures, lag, remedies};
+use crate::resources::{Positions, State, delivery_spec, failures, lag, remedies};
 use crate::text::{age_text, counted, escaped};
 
 /// For the list, and again for the details. The doctor must answer when the cluster doesn't.
@@ -97,10 +97,7 @@ impl Case {
             backlog: None,
             expired: 0,
             has_failures: false,
-            copied_source: Delivery::from_bytes(&resource.spec)
-                .ok()
-                .filter(|_| resource.kind == Delivery::KIND)
-                .and_then(|spec| Some(spec.copy?.source)),
+            copied_source: delivery_spec(resource).and_then(|spec| Some(spec.copy?.source)),
         };
         let details = async {
             case.backlog = lag(client, resource).await.ok().map(|lag| Backlog {
@@ -167,7 +164,9 @@ impl Case {
         if steps.is_empty() {
             steps.push(step);
         }
-        if let Some(reload) = self.reload().filter(|_| lost > 0) {
+        if lost > 0
+            && let Some(reload) = self.reload()
+        {
             steps.insert(0, reload);
         }
         steps.extend((!has_stopped_tables).then_some(more_time));

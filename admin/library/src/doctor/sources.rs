@@ -35,7 +35,8 @@ fn failures(name: &str, progress: &SourceProgress) -> Option<Finding> {
 
 /// A reload since the comparison may have removed them.
 fn differences(Resource { name, spec, .. }: &Resource, progress: &SourceProgress) -> Option<Finding> {
-    let (spec, last) = (Source::from_bytes(spec).ok()?, progress.verification.as_ref()?);
+    let spec = Source::from_bytes(spec).ok()?;
+    let last = progress.verification.as_ref()?;
     if spec.resolutions.unwrap_or_default().reload_version > last.version {
         return None;
     }

@@ -2,12 +2,12 @@
 
 use braid_client::{Client, Fetched, Position, Reason, Record, Resource, SequenceNumber, Shard};
 use braid_env::time::{from_unix_ms, unix_ms};
-use braid_pipeline::{Delivery, Failure, Spec};
+use braid_pipeline::Failure;
 use braid_proto::v1;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::Positions;
+use super::{Positions, delivery_spec};
 use crate::Error;
 use crate::scan::{Page, Scan};
 
@@ -51,8 +51,7 @@ pub async fn visit_unaccepted<E: From<Error>>(
     limit: Option<u64>,
     visit: impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<u64, E> {
-    let delivery = Delivery::from_bytes(&resource.spec).ok().filter(|_| resource.kind == Delivery::KIND);
-    let accepted_ms = delivery.map(|spec| spec.accepted_failures_ms).filter(|ms| *ms > 0);
+    let accepted_ms = delivery_spec(resource).map(|spec| spec.accepted_failures_ms).filter(|ms| *ms > 0);
     let replayed = Positions::in_error_stream(client, resource).await?;
     visit_since(client, resource, &replayed, accepted_ms.map_or(0, |ms| ms + 1), limit, visit).await
 }

@@ -8,7 +8,7 @@ mod state;
 
 use braid_client::{Client, Reason, Resource};
 use braid_pipeline::schema::FENCE;
-use braid_pipeline::{Counts, Kind, QueryProgress, Source, SourceProgress, Spec};
+use braid_pipeline::{Counts, Delivery, Kind, QueryProgress, Source, SourceProgress, Spec};
 use serde_json::Value;
 
 use crate::Error;
@@ -18,6 +18,11 @@ pub use replay::Replay;
 pub use reset::Reset;
 pub use state::State;
 pub(crate) use state::remedies;
+
+/// The resource's spec, if it is a delivery.
+pub(crate) fn delivery_spec(resource: &Resource) -> Option<Delivery> {
+    if resource.kind == Delivery::KIND { Delivery::from_bytes(&resource.spec).ok() } else { None }
+}
 
 /// What `braid KIND describe` shows. A part that can't be fetched holds the reason.
 #[derive(Debug)]

@@ -54,7 +54,8 @@ pub async fn create(
     endpoints: &Endpoints,
     format: Format,
 ) -> Result<(), Failure> {
-    let (name, secrets) = (&creation.change.name, edit(&mut spec, flags, &[])?);
+    let name = &creation.change.name;
+    let secrets = edit(&mut spec, flags, &[])?;
     let admin = Admin::connect(Source::KIND, endpoints, format).await?;
     let mut draft = Draft::new(&admin, name, &mut spec, &secrets, &flags.copy).await?;
     draft.spec.start_ms.get_or_insert(0);
@@ -71,7 +72,8 @@ pub async fn create(
 
 /// A new copy begins now, and then gets a snapshot of its own: the stream's may have expired.
 pub async fn update(update: Update<source::Flags>, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    let (name, admin) = (&update.change.name, Admin::connect(Source::KIND, endpoints, format).await?);
+    let name = &update.change.name;
+    let admin = Admin::connect(Source::KIND, endpoints, format).await?;
     let resource = admin.fetch(name).await?;
     let old = Source::from_bytes(&resource.spec).map_err(too_new)?;
     let mut spec = old.clone();

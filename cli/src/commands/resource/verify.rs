@@ -121,7 +121,8 @@ fn print(name: &str, result: &Verification, format: Format) -> Result<(), Failur
             "has_more": result.has_more,
         }))?);
     }
-    let (tables, rows) = (counted(result.tables.into(), "table"), counted(result.rows, "row"));
+    let tables = counted(result.tables.into(), "table");
+    let rows = counted(result.rows, "row");
     if result.differing_tables == 0 {
         return Ok(print_line(&format!("Copy {} equals source {name} at {lsn}: {tables}, {rows}.", result.delivery))?);
     }

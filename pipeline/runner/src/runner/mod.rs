@@ -111,7 +111,8 @@ impl RunnerHandle {
             state: Arc::new(CatalogState { client: client.clone(), resource: resource.clone() }),
         };
         let span = info_span!("resource", kind = %resource.kind, name = %resource.name);
-        let (version, uid) = (resource.version, resource.uid.clone());
+        let version = resource.version;
+        let uid = resource.uid.clone();
         let health = Arc::new(Health::new(&resource.kind, &resource.name));
         let (stopper, stop) = watch::channel(false);
         let assigned = Assigned {

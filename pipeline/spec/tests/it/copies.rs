@@ -40,7 +40,8 @@ fn only_a_star_outside_of_quotes_matches_any_characters() {
 
 #[test]
 fn a_pattern_turns_tracking_on_for_good() {
-    let (kind, mut tracking) = (Kind::named("source").unwrap(), source(&["public.*"]));
+    let kind = Kind::named("source").unwrap();
+    let mut tracking = source(&["public.*"]);
     tracking.complete(0).unwrap();
     assert_eq!(kind.level(&tracking.encode_to_vec()), Level::COPIES);
     assert_eq!(kind.level(&source(&["orders"]).encode_to_vec()), Level::SOURCES);

@@ -55,7 +55,8 @@ impl TableFilter {
     }
 
     pub async fn apply(&self, transformed: Transformed) -> Result<Transformed, Stall> {
-        let (choice, is_upsert) = (self.choose()?, self.is_upsert);
+        let choice = self.choose()?;
+        let is_upsert = self.is_upsert;
         Ok(self.worker.compute(move || filter(transformed, &choice, is_upsert)).await)
     }
 

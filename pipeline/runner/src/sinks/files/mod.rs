@@ -72,7 +72,8 @@ impl Sink for FileSink {
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
         let upload = self.staging.begin(batch.id, batch.attempt).await?;
-        let (layout, copy) = (self.layout.clone(), batch.clone());
+        let layout = self.layout.clone();
+        let copy = batch.clone();
         let (partitions, unplaced) = self.worker.compute(move || layout.partition(copy)).await;
         let conversion = self.table.as_ref().map(|table| table.conversion(&partitions));
         let unconverted: Reasons = stream::iter(0..partitions.len())
@@ -113,7 +114,9 @@ impl FileSink {
         upload: &Upload,
     ) -> Result<Reasons, Stall> {
         let _buffer = self.buffers.acquire().await.expect("never closed");
-        let (records, format, compression) = (partition.records.clone(), self.format, self.compression);
+        let records = partition.records.clone();
+        let format = self.format;
+        let compression = self.compression;
         let encoded = match conversion {
             Some(conversion) => conversion.encode(records).await?,
             None => self.worker.compute(move || text::encode(&records, format, compression)).await?,

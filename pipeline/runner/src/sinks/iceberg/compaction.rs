@@ -63,7 +63,8 @@ impl Compactor {
     }
 
     pub async fn run(&mut self, table: &Table) -> Result<(), Stall> {
-        let (sink, number) = (self.sink.clone(), table.positions.compactions + 1);
+        let sink = self.sink.clone();
+        let number = table.positions.compactions + 1;
         let mut merged = Vec::new();
         for inputs in plan(table, self.candidates(table).await?, self.file_bytes) {
             merged.push((self.merge(table, number, &inputs).await?, inputs));
@@ -163,7 +164,8 @@ impl Compactor {
 
 /// The inputs of each merge.
 fn plan(table: &Table, files: Vec<SmallFile>, file_bytes: u64) -> Vec<Vec<SmallFile>> {
-    let (mut groups, mut merges) = (IndexMap::<_, Vec<_>>::new(), Vec::new());
+    let mut groups = IndexMap::<_, Vec<_>>::new();
+    let mut merges = Vec::new();
     files.into_iter().for_each(|file| groups.entry(file.group.clone()).or_default().push(file));
     let is_recent = |file: &SmallFile| {
         table

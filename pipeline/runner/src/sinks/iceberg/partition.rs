@@ -112,7 +112,8 @@ impl Partitioner {
 
     /// Also returns the records that have no partition.
     pub fn split(&self, records: &[Record]) -> (IndexMap<Struct, Vec<Record>>, Reasons) {
-        let (mut partitions, mut rejected) = (IndexMap::<_, Vec<_>>::new(), Reasons::new());
+        let mut partitions = IndexMap::<_, Vec<_>>::new();
+        let mut rejected = Reasons::new();
         if self.sources.is_empty() && self.required.is_empty() {
             return ([(Struct::empty(), records.to_vec())].into(), rejected);
         }

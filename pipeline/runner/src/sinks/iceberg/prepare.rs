@@ -49,7 +49,8 @@ impl IcebergSink {
         batch: &Batch,
         claimed: Option<Loaded>,
     ) -> Result<(Prepared, Option<Loaded>), Stall> {
-        let (id, mut refused) = (batch.id, BTreeMap::new());
+        let id = batch.id;
+        let mut refused = BTreeMap::new();
         let check = |table: Option<&Table>| {
             check_claim(table, id.pass, &id.shard(), claimed)
                 .and(table.map_or(Ok(()), |table| check_history(table, id.pass)))
@@ -126,7 +127,8 @@ impl IcebergSink {
         purpose: Purpose,
         records: Arc<[Record]>,
     ) -> Result<Option<Written>, Stall> {
-        let (columns, stored) = (settings.columns(Some(table))?, table.metadata.current_schema());
+        let columns = settings.columns(Some(table))?;
+        let stored = table.metadata.current_schema();
         if !matches!(settings.changes(table, &columns), Ok(None)) {
             return Ok(None);
         }
@@ -176,7 +178,9 @@ impl IcebergSink {
         // A given column that the table can't take is no record's fault.
         partition::check_types(&settings.partition_by, &settings.schema(&columns, table.as_deref())?)?;
         let infer = {
-            let (settings, table, records) = (settings.clone(), table.clone(), records.clone());
+            let settings = settings.clone();
+            let table = table.clone();
+            let records = records.clone();
             move || {
                 let check = |columns: &_| settings.check_proposal(columns, table.as_deref());
                 infer::extend(columns, &settings.rules, &Vec::from_iter(&*records), &check)

@@ -238,7 +238,8 @@ impl<'a> Capture<'a> {
     /// deleted source, which the database no longer has.
     async fn follows_another_source(&mut self) -> Result<bool, Stall> {
         let SourceRunner { candidate, selection, .. } = self.runner;
-        let (client, resource) = (&candidate.client, &candidate.resource);
+        let client = &candidate.client;
+        let resource = &candidate.resource;
         let sources = candidate.context.worker.peers.sources(&resource.source_arn);
         if sources.iter().any(|(uid, other)| *uid != resource.uid && selection.overlap(other).is_some()) {
             return Ok(false);
@@ -254,7 +255,8 @@ impl<'a> Capture<'a> {
 
     /// Carries out the operator's new resolutions. `is_decided`: one of them is about all tables.
     fn resolve(&mut self, is_decided: bool) {
-        let (spec, resolved) = (&self.runner.spec, self.output.front.resolved_version);
+        let spec = &self.runner.spec;
+        let resolved = self.output.front.resolved_version;
         for index in 0..self.output.front.tables.len() {
             let name = self.name(&self.output.front.tables[index]).map(|name| name.to_string());
             let is_reloaded = spec.reload_version(&name.unwrap_or_default()) > resolved;
@@ -277,7 +279,9 @@ impl<'a> Capture<'a> {
 
     fn plan(&self) -> Plan {
         let SourceRunner { spec, selection, exclusions, .. } = self.runner;
-        let (server, catalog, known) = (&self.server, &self.catalog[..], &self.output.front.tables[..]);
+        let server = &self.server;
+        let catalog = &self.catalog[..];
+        let known = &self.output.front.tables[..];
         Planner { spec, selection, exclusions, server, catalog, known, replaces_rows: self.replaces_rows }.plan()
     }
 

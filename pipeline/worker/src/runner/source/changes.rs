@@ -184,7 +184,8 @@ impl Follower<'_, '_> {
                     (end, self.number, commit_lsn, commit_time_us);
             }
             Message::Relation(message) => {
-                let (oid, xid) = (message.oid, self.transaction.ok_or(Malformed)?.xid);
+                let oid = message.oid;
+                let xid = self.transaction.ok_or(Malformed)?.xid;
                 self.relations.remove(&oid);
                 let described = Box::pin(relation::describe(self.capture, message, xid)).await?;
                 if let Some(root) = self.just_described.replace(oid).filter(|_| described.is_none()) {
@@ -209,7 +210,8 @@ impl Follower<'_, '_> {
 
     /// The new generation is the event's number, so every attempt gives the later events the same one.
     fn truncate(&mut self, lsn: u64, oid: u32) -> Result<(), Stall> {
-        let (event, output) = (Event { op: b't', ..self.next_event(lsn)? }, &mut self.capture.output);
+        let event = Event { op: b't', ..self.next_event(lsn)? };
+        let output = &mut self.capture.output;
         let Some(Described { index, relation, .. }) = self.relations.get_mut(&oid) else { return Ok(()) };
         let entry = &mut output.front.tables[*index];
         if let Some(tracked) = entry.tracked.as_mut().filter(|tracked| event.number > tracked.generation) {

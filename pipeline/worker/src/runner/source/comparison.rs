@@ -63,7 +63,9 @@ impl Compared {
                 "('x' || left(encode(sha256(convert_to(ROW({columns})::text, 'UTF8')), 'hex'), 15))::bit(60)::bigint"
             )
         };
-        let (key, bucket, row) = (&self.key, hash(&self.key), hash(&self.columns));
+        let key = &self.key;
+        let bucket = hash(&self.key);
+        let row = hash(&self.columns);
         format!("SELECT ROW({key})::text AS key, {bucket} % {BUCKETS} AS bucket, {row} AS hash FROM {from}")
     }
 }
@@ -114,7 +116,8 @@ impl<'a> Comparison<'a> {
         if chosen.is_empty() {
             return Ok(Ok(Outcome { rows, keys: Vec::new(), has_more: false }));
         }
-        let (has_more, list) = (chosen.len() < differing.len(), chosen.join(", "));
+        let has_more = chosen.len() < differing.len();
+        let list = chosen.join(", ");
         let hashes = |rows: String| format!("SELECT key, hash FROM ({rows}) AS rows WHERE bucket IN ({list})");
         let both = self.query_both(table, hashes).await?;
         Ok(both.map(|(source, copy)| Outcome { rows, keys: differing_keys(&source, &copy), has_more }))
@@ -125,7 +128,8 @@ impl<'a> Comparison<'a> {
         table: &Compared,
         query: impl Fn(String) -> String,
     ) -> Result<Result<(Rows, Rows), Stall>, Stall> {
-        let (of_source, of_copy) = (query(table.rows(&table.source)), query(table.rows(&reading::quote(&table.name))));
+        let of_source = query(table.rows(&table.source));
+        let of_copy = query(table.rows(&reading::quote(&table.name)));
         let results = tokio::try_join!(self.source.try_query(&of_source), self.copy.try_query(&of_copy))?;
         let by_first = |rows: Vec<Vec<String>>| rows.into_iter().map(|mut row| (row.remove(0), row)).collect();
         Ok(match results {

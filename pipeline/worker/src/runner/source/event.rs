@@ -65,7 +65,8 @@ impl Relation {
         columns: Vec<Column>,
         key_order: &[u32],
     ) -> Relation {
-        let (context, database) = (&runner.candidate.context, runner.config.client.get_dbname().unwrap_or_default());
+        let context = &runner.candidate.context;
+        let database = runner.config.client.get_dbname().unwrap_or_default();
         let [source, database, schema, table] =
             [&*context.name, database, &name.schema, &name.table].map(|text| json!(text));
         let key = Value::from_iter(columns.iter().filter(|column| column.is_key).map(|column| &*column.name));
@@ -93,7 +94,8 @@ impl Relation {
 
     /// The table as the catalog describes it, without its excluded columns.
     pub fn of_table(runner: &SourceRunner<'_>, entry: &SourceTable, table: &Table) -> Relation {
-        let (name, mut columns) = (table.name(), table.columns());
+        let name = table.name();
+        let mut columns = table.columns();
         let excluded_names = runner.selection.excluded_columns(&name);
         let excluded_ids = entry.tracked.as_ref().map_or(&[][..], |tracked| &tracked.excluded);
         columns.retain(|column| !excluded_ids.contains(&column.id) && !excluded_names.contains(column.name.as_str()));

@@ -75,7 +75,8 @@ impl<'a> SourceRunner<'a> {
     async fn open(candidate: &'a Candidate) -> Result<SourceRunner<'a>, Stall> {
         let spec: Source = decode(&candidate.resource.spec)?;
         let config = Config::new(&candidate.context.worker, &spec.url, &candidate.context.secrets)?;
-        let (selection, exclusions) = (spec.selection(), Exclusions::new(&spec));
+        let selection = spec.selection();
+        let exclusions = Exclusions::new(&spec);
         let runner = SourceRunner {
             candidate,
             spec,

@@ -144,7 +144,8 @@ impl<'a> Output<'a> {
         self.front.acknowledged_number = event.number;
         self.count(Counts { delivered: 1, ..Counts::default() });
         if !omitted.is_empty() {
-            let (number, omitted) = (event.number, omitted.join(", "));
+            let number = event.number;
+            let omitted = omitted.join(", ");
             let message = format!("to fit into 10 MiB, the record with source.number {number} lacks {omitted}");
             self.fail(record.partition_key(), &event, "Source.ValueTooLarge", message);
             self.scratch = Vec::new();

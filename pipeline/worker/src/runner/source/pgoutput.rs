@@ -121,12 +121,16 @@ pub fn data_row(mut input: &[u8]) -> Result<Vec<Cell<'_>>, Malformed> {
 }
 
 fn relation<'a>(input: &mut &'a [u8]) -> Result<Message<'a>, Malformed> {
-    let (oid, schema, table, identity) = (input.try_get_u32()?, name(input)?, name(input)?, input.try_get_u8()?);
+    let oid = input.try_get_u32()?;
+    let schema = name(input)?;
+    let table = name(input)?;
+    let identity = input.try_get_u8()?;
     let mut columns = Vec::new();
     for _ in 0..input.try_get_u16()? {
         let is_key = input.try_get_u8()? == 1;
         let name = name(input)?;
-        let (type_oid, type_modifier) = (input.try_get_u32()?, input.try_get_i32()?);
+        let type_oid = input.try_get_u32()?;
+        let type_modifier = input.try_get_i32()?;
         columns.push((name, Column { is_key, type_oid, type_modifier, ..Column::default() }));
     }
     Ok(Message::Relation(RelationMessage { oid, schema, table, has_full_identity: identity == b'f', columns }))

@@ -26,8 +26,10 @@ const CHANGES: &str = "
 
 /// Locks a table until [`unlock`]. The inner error says why the snapshot can't read it: it is locked, or has changed since.
 pub async fn lock(session: &mut Connection, name: &TableName) -> Result<Result<(), Stall>, Stall> {
-    let (schema, table) = (escape_literal(&name.schema), escape_literal(&name.table));
-    let (quoted, literal) = (quote(name), escape_literal(&quote(name)));
+    let schema = escape_literal(&name.schema);
+    let table = escape_literal(&name.table);
+    let quoted = quote(name);
+    let literal = escape_literal(&quote(name));
     session.query("SAVEPOINT reading").await?;
     let check = format!(
         "SET LOCAL lock_timeout = '1s'; LOCK TABLE {quoted} IN ACCESS SHARE MODE;

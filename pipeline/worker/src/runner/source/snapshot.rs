@@ -54,7 +54,8 @@ pub async fn read_all(
     if capture.output.front.snapshots_left() == 0 {
         return Ok(None);
     }
-    let (watcher, pid) = (capture.runner.connect(Mode::Sql).await?, reading::backend_pid(session).await?);
+    let watcher = capture.runner.connect(Mode::Sql).await?;
+    let pid = reading::backend_pid(session).await?;
     let mut snapshot = Snapshot { capture, session, event: Event::outside_of_wal(b'r', 0, *lsn), sent };
     let mut skipped = None;
     let read = async {
@@ -142,7 +143,8 @@ impl Snapshot<'_, '_> {
     /// Begins a generation. If the worker dies before that is stored, the next one begins another, with a higher number.
     fn truncate(&mut self, index: usize, table: &Table) -> Result<(), Stall> {
         let event = self.next_event(b't');
-        let (spec, entry) = (&self.capture.runner.spec, &mut self.capture.output.front.tables[index]);
+        let spec = &self.capture.runner.spec;
+        let entry = &mut self.capture.output.front.tables[index];
         entry.needs_truncation = false;
         if let Some(tracked) = &mut entry.tracked {
             tracked.generation = event.number;

@@ -112,7 +112,8 @@ fn is_announcement_due(capture: &Capture<'_>) -> bool {
 
 /// `None` if the slot can't be created now.
 async fn create(capture: &mut Capture<'_>) -> Result<Option<Point>, Stall> {
-    let (runner, before) = (capture.runner, Transaction::oldest(&mut capture.sql).await?);
+    let runner = capture.runner;
+    let before = Transaction::oldest(&mut capture.sql).await?;
     let wait = match &capture.obstacle {
         Some(obstacle) if obstacle.transaction == before && before.pid.is_some() => return Ok(None),
         Some(obstacle) if needs_rows(capture) => SLOT_WAIT_MAX.min(obstacle.waited * 2),
@@ -144,7 +145,8 @@ async fn create(capture: &mut Capture<'_>) -> Result<Option<Point>, Stall> {
 
 /// Stores each table's shape, and tells readers of those that have changed or are gone.
 async fn announce_migrations(capture: &mut Capture<'_>, point: &Point) -> Result<(), Stall> {
-    let (runner, announces_all) = (capture.runner, is_announcement_due(capture));
+    let runner = capture.runner;
+    let announces_all = is_announcement_due(capture);
     let whole_rows = runner.spec.tracking.is_some_and(|tracking| tracking.whole_rows);
     capture.output.follow_clock().await?;
     let mut entries = Vec::new();

@@ -79,7 +79,8 @@ impl Transcoder {
     }
 
     async fn ask(&self, sql: &mut Connection, character: &[u8]) -> Result<Option<String>, Stall> {
-        let (hex, encoding) = (HEXLOWER.encode(character), escape_literal(&self.encoding));
+        let hex = HEXLOWER.encode(character);
+        let encoding = escape_literal(&self.encoding);
         match sql.try_query(&format!("SELECT convert_from(decode('{hex}', 'hex'), {encoding})")).await? {
             Ok(rows) => Ok(Some(rows.concat().concat())),
             Err(refusal) if refusal.is_about_data() => Ok(None),

@@ -43,7 +43,8 @@ pub fn is_requested(capture: &Capture<'_>) -> bool {
 
 /// Returns once both sides have their snapshots. The result comes through [`Capture::comparisons`].
 pub async fn begin(capture: &mut Capture<'_>, Point { session, lsn, catalog }: Point) -> Result<(), Stall> {
-    let (runner, front) = (capture.runner, &capture.output.front);
+    let runner = capture.runner;
+    let front = &capture.output.front;
     let VerifyRequest { version, delivery } = runner.spec.verify.clone().unwrap_or_default();
     let copy = timeout(CATCH_UP_TIMEOUT, open_copy(runner, &delivery)).await.unwrap_or_else(|_| {
         Err(Stall(format!("delivery {delivery} has not caught up within {} s", CATCH_UP_TIMEOUT.as_secs())))

@@ -54,7 +54,8 @@ impl Catalog for MetadataFiles {
         let directory = format!("{folder}{METADATA}");
         for _ in 0..COMMIT_ATTEMPTS_MAX {
             // Before the listing, so that a hint which differs from it is an old one.
-            let (hint, names) = (store.get(&hint_key).await?, store.list(&directory, "v").await?);
+            let hint = store.get(&hint_key).await?;
+            let names = store.list(&directory, "v").await?;
             let complete = names.iter().filter(|name| name.ends_with(EXTENSION));
             let Some(version) = complete.filter_map(|name| number(name)).max() else { return Ok(None) };
             if hint.as_deref().map(<[u8]>::trim_ascii) != Some(version.to_string().as_bytes()) {

@@ -84,7 +84,10 @@ fn parse<'a>(
 ) -> Result<Option<(TableName, Change)>, String> {
     let Event { op, before, after, source: origin } =
         serde_json::from_slice(&row.data).map_err(|_| "a database copy takes only a source's change events")?;
-    let Some(definition) = origin.definition.filter(|_| origin.name == source) else { return Ok(None) };
+    if origin.name != source {
+        return Ok(None);
+    }
+    let Some(definition) = origin.definition else { return Ok(None) };
     if !versions.contains_key(definition.get()) {
         versions.insert(definition.get(), Version::new(versions.len(), Definition::parse(definition.get())?));
     }

@@ -77,7 +77,10 @@ fn parse<'a>(
 ) -> Result<Option<(TableName, Event)>, String> {
     let change::Event { op, before, after, source: origin } =
         serde_json::from_slice(&row.data).map_err(|_| "a database copy takes only a source's change events")?;
-    let Some(definition) = origin.definition.filter(|_| origin.name == source) else { return Ok(None) };
+    if origin.name != source {
+        return Ok(None);
+    }
+    let Some(definition) = origin.definition else { return Ok(None) };
     if row.replayed {
         return Err("a replay could undo later changes of a database copy: reload the table instead".into());
     }

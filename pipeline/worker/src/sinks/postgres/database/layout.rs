@@ -196,7 +196,8 @@ impl Column {
     }
 
     fn retype(&self, next: &Column) -> Option<String> {
-        let (name, new_type) = (quote(&self.name), &next.source_type);
+        let name = quote(&self.name);
+        let new_type = &next.source_type;
         if self.source_type == *new_type {
             None
         } else if is_widening(&self.source_type, new_type) {

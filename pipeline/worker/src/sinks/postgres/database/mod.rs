@@ -96,7 +96,8 @@ impl DatabaseCopy {
 
     /// The transaction gets all rows but those that are rejected or filtered.
     pub async fn write(&self, session: &Session, rows: &[Row]) -> Result<Prepared, Stall> {
-        let (source, all) = (self.states.source.clone(), rows.to_vec());
+        let source = self.states.source.clone();
+        let all = rows.to_vec();
         let Sorted { tables, rejected } = self.context.worker.compute(move || events::sort(&source, &all)).await;
         self.lock(session).await?;
         let names = Vec::from_iter(tables.keys().map(TableName::to_string));
@@ -111,7 +112,8 @@ impl DatabaseCopy {
             states.insert(name, state);
         }
         let plan = |table: &TableName, inserts| {
-            let (editor, name) = (Editor::new(self, session, table), table.to_string());
+            let editor = Editor::new(self, session, table);
+            let name = table.to_string();
             Write::new(&editor, table, &states[&name], &tables[table], inserts)
         };
         let writes = Vec::from_iter(tables.keys().filter_map(|table| plan(table, true)));

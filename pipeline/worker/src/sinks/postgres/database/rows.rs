@@ -110,7 +110,8 @@ impl Writer<'_> {
     /// A key that has changed only its spelling is deleted in one shard and inserted in another, in any order.
     fn delete(&self) -> String {
         let is_same = |column: &Column| {
-            let (stored, given) = (format!("target.{}", quote(&column.name)), value(column));
+            let stored = format!("target.{}", quote(&column.name));
+            let given = value(column);
             let spelling =
                 if column.has_spellings() { format!(" AND {stored}::text = {given}::text") } else { String::new() };
             format!("{stored} = {given}{spelling}")
@@ -124,13 +125,17 @@ impl Writer<'_> {
     }
 
     fn insert(&self) -> String {
-        let (table, input) = (self.table, self.input());
-        let (names, values) = (join(&self.sent, ", ", |column| quote(&column.name)), join(&self.sent, ", ", value));
+        let table = self.table;
+        let input = self.input();
+        let names = join(&self.sent, ", ", |column| quote(&column.name));
+        let values = join(&self.sent, ", ", value);
         format!("INSERT INTO {table} AS target ({names}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {input}")
     }
 
     fn put(&self) -> String {
-        let (table, input, insert) = (self.table, self.input(), self.insert());
+        let table = self.table;
+        let input = self.input();
+        let insert = self.insert();
         let is_whole = self.layout.current().all(|column| self.sent.iter().any(|sent| sent.id == column.id));
         if is_whole {
             return format!("{insert} {}", on_conflict(self.layout, &self.sent));

@@ -109,7 +109,8 @@ impl States {
             "INSERT INTO braid.tables SELECT $1, name, $2, state::json FROM unnest($3, $4) AS given (name, state)
             ON CONFLICT (delivery, name) DO UPDATE SET state = excluded.state";
         let call = async {
-            let (delivery, source) = (&self.delivery, &self.source);
+            let delivery = &self.delivery;
+            let source = &self.source;
             let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 4] =
                 [(delivery, Type::TEXT), (source, Type::TEXT), (&names, Type::TEXT_ARRAY), (&states, Type::TEXT_ARRAY)];
             session.client().query_typed(upsert, &parameters).await

@@ -291,8 +291,10 @@ impl<'a> Editor<'a> {
         } else {
             format!("WHERE {} <> {}", text("target"), text("excluded"))
         };
-        let (table, input) = (&self.live, format!("{} AS staged", self.staged));
-        let (names, values) = (join(&columns, ", ", |column| quote(&column.name)), join(&columns, ", ", value));
+        let table = &self.live;
+        let input = format!("{} AS staged", self.staged);
+        let names = join(&columns, ", ", |column| quote(&column.name));
+        let values = join(&columns, ", ", value);
         format!(
             "SET LOCAL extra_float_digits = 3; ANALYZE {};
              DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT FROM {input} WHERE {matches});
@@ -345,7 +347,8 @@ impl<'a> Editor<'a> {
 
     /// `None` if the error has nothing to do with this table.
     fn judge(&self, error: &Error) -> Option<TableError> {
-        let (name, cause) = (self.name, error.as_db_error()?);
+        let name = self.name;
+        let cause = error.as_db_error()?;
         let reason = match *cause.code() {
             SqlState::LOCK_NOT_AVAILABLE => format!("all tables wait until no transaction in the copy uses {name}"),
             SqlState::INSUFFICIENT_PRIVILEGE => format!(

@@ -17,7 +17,8 @@ pub fn is_widening(from: &str, to: &str) -> bool {
     if from == to {
         return true;
     }
-    let (from, to) = (Type::parse(from), Type::parse(to));
+    let from = Type::parse(from);
+    let to = Type::parse(to);
     let digits = |name: &str| INTEGERS.iter().find(|(integer, _)| *integer == name).map(|(_, digits)| *digits);
     let has_room = to.modifiers.is_empty() || (!from.modifiers.is_empty() && from.modifiers <= to.modifiers);
     let holds_elements = match (from.name.as_str(), to.name.as_str(), &from.modifiers[..], &to.modifiers[..]) {
