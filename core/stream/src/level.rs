@@ -46,6 +46,7 @@
 //! | 18 | roles; policies that test subjects and partition keys; quotas on stored bytes |
 //! | 18 | a consumer group keeps where it began in a shard until its first commit there |
 //! | 19 | sources that track their tables, or reload one; deliveries that copy a database; Iceberg's OAuth settings |
+//! | 20 | alerts; signed webhooks; calendar windows; upserts by version; dashboards with units, thresholds and sizes |
 
 use std::fmt;
 
@@ -96,8 +97,10 @@ impl Level {
     pub const TENANTS: Level = Level(18);
     /// See the table above.
     pub const COPIES: Level = Level(19);
+    /// See the table above.
+    pub const ALERTS: Level = Level(20);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::COPIES;
+    pub const NEWEST: Level = Level::ALERTS;
 }
 
 impl Default for Level {

@@ -130,8 +130,7 @@ impl Kind {
         match self.name {
             Query::KIND => Query::decode(spec).unwrap_or_default().level(),
             Source::KIND => Source::decode(spec).unwrap_or_default().level(),
-            Trigger::KIND if Trigger::decode(spec).unwrap_or_default().starts_at_timestamp => Level::SOURCES,
-            Trigger::KIND => Level::RESOURCES,
+            Trigger::KIND => Trigger::decode(spec).unwrap_or_default().level(),
             _ => Delivery::decode(spec).unwrap_or_default().level(),
         }
     }

@@ -9,3 +9,5 @@ pub const TOKEN: &str = "token";
 /// OAuth's client credentials, for an Iceberg catalog.
 pub const OAUTH_CLIENT_ID: &str = "oauth_client_id";
 pub const OAUTH_CLIENT_SECRET: &str = "oauth_client_secret";
+/// The key with which requests are signed by Standard Webhooks: `whsec_` and Base64.
+pub const SIGNING_SECRET: &str = "signing_secret";

@@ -1,5 +1,6 @@
 //! The defaults and checks of a trigger.
 
+use braid_stream::Level;
 use braid_stream::limits::TIME_MS_MAX;
 
 use crate::kind::{function_name, require, start, stream_name, unchanged, url, within};
@@ -52,5 +53,11 @@ impl Spec for Trigger {
         unchanged("start_ms", self.start_ms, old.start_ms)?;
         unchanged("deaggregate", self.deaggregate, old.deaggregate)?;
         unchanged("dead_letter_stream", &self.dead_letter_stream, &old.dead_letter_stream)
+    }
+}
+
+impl Trigger {
+    pub(crate) fn level(&self) -> Level {
+        if self.starts_at_timestamp { Level::SOURCES } else { Level::RESOURCES }
     }
 }
