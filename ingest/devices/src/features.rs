@@ -16,7 +16,8 @@ const UNANNOUNCED: &str = "abs() cast() ceil() clientid() concat() decode() enco
 const ADDED: &str = "nested-SELECT SELECT-VALUE empty-concat acos() asin() atan() atan2() bitand() bitnot() \
     bitor() bitxor() chr() cos() cosh() exp() indexof() ln() log() lpad() ltrim() md2() md5() mod() nanvl() \
     numbytes() parse_time() rand() regexp_replace() regexp_substr() remainder() rpad() rtrim() sha1() sha224() \
-    sha256() sha384() sha512() sign() sin() sinh() sql_version() tan() tanh() time_to_epoch() transform() trunc()";
+    sha256() sha384() sha512() sign() sin() sinh() sql_version() tan() tanh() thingname() time_to_epoch() transform() \
+    trunc()";
 
 pub type Features = BTreeSet<String>;
 

@@ -164,12 +164,13 @@ impl Rule {
     }
 }
 
-/// AWS's document about a message that could not be stored.
+/// AWS's document about a message that could not be stored, with `thingName` added.
 pub fn error_document(rule: Option<&str>, input: &Input, failures: Vec<Value>) -> Value {
     json!({
         "ruleName": rule,
         "topic": input.topic,
         "clientId": input.client_id,
+        "thingName": input.thing,
         "base64OriginalPayload": BASE64_STANDARD.encode(input.payload),
         "failures": failures,
     })

@@ -42,7 +42,7 @@ pub async fn submit(gateway: &Arc<Gateway>, sender: &Principal, protocol: &str, 
     let name = sender.thing().map_or_else(|| sender.address.to_string(), str::to_owned);
     let message = Message::new(format!("$braid/funnel/{protocol}/{name}"), envelope.to_string());
     let message = Message { thing: sender.thing().map(str::to_owned), ..message };
-    let result = router::emit(gateway, sender.id(), message, Sender::Refusable).await;
+    let result = router::emit(gateway, sender.identity(), message, Sender::Refusable).await;
     router::count(&result);
     result.inspect_err(|refusal| info!("a message from {name} over {protocol} is not stored: {refusal}"))
 }

@@ -59,6 +59,14 @@ pub struct Principal {
     certificate: RwLock<Entry<Box<Certificate>>>,
 }
 
+/// What rules learn about a message's sender. Only a credential decides it, never what the sender claims. The default is for
+/// the gateway's own messages.
+#[derive(Copy, Clone, Default)]
+pub struct Identity<'a> {
+    pub principal: &'a str,
+    pub thing: Option<&'a str>,
+}
+
 /// What an item of the registry says about the credential.
 enum Entry<T> {
     Unread,
@@ -99,6 +107,10 @@ impl Principal {
 
     pub fn thing(&self) -> Option<&str> {
         self.credential.thing()
+    }
+
+    pub fn identity(&self) -> Identity<'_> {
+        Identity { principal: self.id(), thing: self.thing() }
     }
 
     /// AWS's `principal()`.

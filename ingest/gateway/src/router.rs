@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
 use crate::message::{Envelope, Frame, Message};
-use crate::principal::Principal;
+use crate::principal::{Identity, Principal};
 use crate::qos2::Staged;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
@@ -57,6 +57,7 @@ pub struct Route {
     gateway: Arc<Gateway>,
     rights: Arc<Rights>,
     principal: Arc<str>,
+    thing: Option<Arc<str>>,
     sender: Sender,
     received_ms: u64,
     hops: u8,
@@ -77,7 +78,7 @@ pub async fn publish(
     message.thing = principal.thing().map(str::to_owned);
     message.client_id = principal.client_id.clone();
     let submit = async {
-        let route = Route { staged, ..Route::new(gateway, principal.id(), sender).await? };
+        let route = Route { staged, ..Route::new(gateway, principal.identity(), sender).await? };
         admit(&route.rights, principal, &message)?;
         if let Some(request) = jobs::topics::request(&message.topic) {
             return Box::pin(jobs::topics::respond(gateway, request, &message)).await;
@@ -90,8 +91,13 @@ pub async fn publish(
 }
 
 /// Publishes a message that the gateway has made, and waits until it is stored.
-pub async fn emit(gateway: &Arc<Gateway>, principal: &str, message: Message, sender: Sender) -> Result<(), Refusal> {
-    Route::new(gateway, principal, sender).await?.submit(message).await?.await
+pub async fn emit(
+    gateway: &Arc<Gateway>,
+    identity: Identity<'_>,
+    message: Message,
+    sender: Sender,
+) -> Result<(), Refusal> {
+    Route::new(gateway, identity, sender).await?.submit(message).await?.await
 }
 
 pub fn count(result: &Result<(), Refusal>) {
@@ -133,12 +139,13 @@ pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Resul
 }
 
 impl Route {
-    pub async fn new(gateway: &Arc<Gateway>, principal: &str, sender: Sender) -> Result<Route, Refusal> {
+    pub async fn new(gateway: &Arc<Gateway>, identity: Identity<'_>, sender: Sender) -> Result<Route, Refusal> {
         let rights = gateway.rights().await?;
         Ok(Route {
             gateway: gateway.clone(),
             rights,
-            principal: principal.into(),
+            principal: identity.principal.into(),
+            thing: identity.thing.map(Arc::from),
             sender,
             received_ms: wall_ms(),
             hops: 0,
@@ -252,7 +259,10 @@ impl Route {
 
     fn input<'a>(&'a self, message: &'a Message) -> Input<'a> {
         let topic = direct_to_rule(&message.topic).map_or(message.topic.as_str(), |(_, topic)| topic);
-        Input::new(topic, &message.payload, message.client_id.as_deref(), &self.principal, self.received_ms)
+        let mut input =
+            Input::new(topic, &message.payload, message.client_id.as_deref(), &self.principal, self.received_ms);
+        input.thing = self.thing.as_deref();
+        input
     }
 
     async fn act(&self, rule: &Arc<Rule>, input: &Input<'_>, message: &Arc<Message>) -> Receipt {

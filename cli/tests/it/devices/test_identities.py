@@ -3,7 +3,7 @@
 import json
 from unittest import TestCase
 
-from fleet import Device, Fleet, Gateway, free_ports
+from fleet import Device, Fleet, Gateway, eventually, free_ports
 from items import home, key
 from logins import aws, connects, request, run_together
 
@@ -232,6 +232,29 @@ def edit(kind, name, change):
     tables.put_item(TableName=home(kind), Item=item)
 
 
+def rules_learn_the_thing_of_the_credential_whatever_a_device_claims():
+    run("braid stream create origins")
+    run("""braid rule create relay "SELECT * FROM 'relay/#'" --republish origin/relayed""")
+    run("""braid rule create origins "SELECT *, thingname() AS thing FROM 'origin/#'" --stream origins""")
+    run("braid thing create certified --policy all-topics")
+    set_password("create", "worded", "word", "--policy all-topics")
+    forged = {"thing": "victim"}
+
+    def leave_will(client):
+        client.will_set("origin/victim", json.dumps({**forged, "n": 4}), qos=1)
+
+    certified = Device(fleet, "certified", gateway.mqtt, "victim", prepare=leave_will)
+    equal(certified.publish("origin/victim", {**forged, "n": 0}), "Success")
+    equal(certified.publish("relay/victim", {**forged, "n": 1}), "Success")
+    equal(log_in("worded", "word", "victim.2").publish("origin/victim", {**forged, "n": 2}), "Success")
+    anonymous = aws("iot-data", f"http://127.0.0.1:{gateway.http}")
+    anonymous.publish(topic="origin/victim", qos=1, payload=json.dumps({**forged, "n": 3}))
+    certified.drop()
+    eventually("the will", lambda: len(fleet.records("origins")) == 5)
+    things = {record["n"]: record["thing"] for record in fleet.records("origins")}
+    equal(things, {0: "certified", 1: "certified", 2: "worded", 3: None, 4: "certified"})
+
+
 def settings(plain_port):
     return f'plain_mqtt_listen = "127.0.0.1:{plain_port}"\nanonymous_policy = "all-topics"\n'
 
@@ -245,6 +268,7 @@ TOGETHER = [
     guesses_are_limited_but_a_stale_password_locks_nobody_out,
     the_plain_port_is_anonymous_only_on_request,
     a_device_needs_only_rsa,
+    rules_learn_the_thing_of_the_credential_whatever_a_device_claims,
 ]
 
 with fleet.cleanup:

@@ -96,6 +96,10 @@ def strangers():
     impostor = Meter(fleet, "impostor").connect(first)
     impostor.name = "meter"
     assert impostor.register() == coap.FORBIDDEN
+    run("braid stream create senders")
+    sql = "SELECT thingName AS claimed, thingname() AS proved FROM '$braid/lwm2m/#'"
+    run(f"braid rule create senders {shlex.quote(sql)} --stream senders")
+    assert meter.request("dp", b'[{"n": "/3/0/9", "v": 6}]', [coap.SENML]) == coap.CHANGED
     run("braid thing create lamp --plain-lwm2m")
     run(f"braid thing write lamp /3/0/15 {'x' * 1000} --queue")
     lamp = Meter(fleet, "lamp").connect(first)
@@ -106,6 +110,9 @@ def strangers():
     assert lamp.received_bytes <= lamp.sent_bytes
     lamp.connect(second).register()
     eventually("the long value", lambda: lamp.written.get("/3/0/15", b"").endswith(b"x" * 1000))
+    assert lamp.request("dp", b'[{"n": "/3/0/9", "v": 7}]', [coap.SENML]) == coap.CHANGED
+    senders = {(record["claimed"], record["proved"]) for record in fleet.records("senders")}
+    assert senders == {("meter", "meter"), ("lamp", None)}, senders
 
 
 def revocation():

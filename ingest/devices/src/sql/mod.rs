@@ -33,6 +33,8 @@ pub struct Input<'a> {
     pub payload: &'a Bytes,
     pub client_id: Option<&'a str>,
     pub principal: &'a str,
+    /// The thing whose credential the sender has proved.
+    pub thing: Option<&'a str>,
     pub timestamp_ms: u64,
     /// Parsed when the first rule needs it.
     json: OnceLock<Result<Value, String>>,
@@ -53,6 +55,7 @@ impl<'a> Input<'a> {
             payload,
             client_id,
             principal,
+            thing: None,
             timestamp_ms,
             json: OnceLock::new(),
             is_json_wanted: false.into(),

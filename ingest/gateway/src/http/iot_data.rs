@@ -56,7 +56,7 @@ pub async fn call(
     let response = if operation == Operation::Get {
         crate::stored::shadow(gateway, &request, &body).await?
     } else {
-        let route = Route::new(gateway, caller.id(), Sender::Refusable).await?;
+        let route = Route::new(gateway, caller.identity(), Sender::Refusable).await?;
         let (response, receipt) = route.shadow(&request, &body).await?;
         receipt.await?;
         response

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::gateway::Gateway;
 use crate::message::Message;
+use crate::principal::Identity;
 use crate::refusal::Refusal;
 use crate::router::{self, Sender};
 
@@ -27,7 +28,7 @@ pub async fn announce_execution(gateway: &Arc<Gateway>, change: &Change) -> Resu
         "executionNumber": execution.number,
     });
     let topic = format!("$aws/events/jobExecution/{}/{operation}", execution.job);
-    router::emit(gateway, "", Message::new(topic, event.to_string()), Sender::Refusable).await?;
+    router::emit(gateway, Identity::default(), Message::new(topic, event.to_string()), Sender::Refusable).await?;
     if change.is_retried { Ok(()) } else { super::topics::notify(gateway, execution).await }
 }
 
@@ -43,5 +44,5 @@ pub async fn announce_job(gateway: &Arc<Gateway>, name: &str, job: &Job, progres
         "progress": progress,
     });
     let topic = format!("$aws/events/job/{name}/{operation}");
-    router::emit(gateway, "", Message::new(topic, event.to_string()), Sender::Refusable).await
+    router::emit(gateway, Identity::default(), Message::new(topic, event.to_string()), Sender::Refusable).await
 }

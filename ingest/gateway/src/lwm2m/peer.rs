@@ -22,6 +22,7 @@ use super::dtls::{self, HANDSHAKE_TIMEOUT, Psk};
 use super::{QUEUED_DATAGRAMS_MAX, Server, Stranger, downlink, uplink};
 use crate::gateway::Gateway;
 use crate::message::Message;
+use crate::principal::Identity;
 use crate::refusal::{Refusal, shortened};
 use crate::router::{self, Sender};
 
@@ -204,7 +205,10 @@ impl Peer {
         document["timestamp"] = json!(wall_ms());
         let message = Message::new(format!("$braid/lwm2m/{}/{event}", self.thing), document.to_string());
         let message = Message { thing: Some(self.thing.clone()), ..message };
-        let result = Box::pin(router::emit(&self.gateway, &self.thing, message, Sender::Unrefusable)).await;
+        // Without DTLS, the device has only claimed its name.
+        let thing = self.link.dtls.is_some().then_some(self.thing.as_str());
+        let identity = Identity { principal: &self.thing, thing };
+        let result = Box::pin(router::emit(&self.gateway, identity, message, Sender::Unrefusable)).await;
         router::count(&result);
         result
     }

@@ -88,7 +88,7 @@ impl Farewell {
         event["versionNumber"] = self.version.into();
         event["timestamp"] = wall_ms().into();
         let topic = format!("$aws/events/presence/{}/{client_id}", event["eventType"].as_str().unwrap_or_default());
-        router::emit(gateway, principal.id(), Message::new(topic, event.to_string()), Sender::Gone).await
+        router::emit(gateway, principal.identity(), Message::new(topic, event.to_string()), Sender::Gone).await
     }
 
     fn principal(&self, client_id: &str) -> Principal {

@@ -25,6 +25,8 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("topic", 0..=1, topic),
     ("clientid", 0..=0, |scope, _| Some(scope.input.client_id.unwrap_or("n/a").into())),
     ("principal", 0..=0, |scope, _| Some(scope.input.principal.into())),
+    // Null, because Undefined would leave a payload's field of the alias's name in the result.
+    ("thingname", 0..=0, |scope, _| Some(scope.input.thing.into())),
     ("timestamp", 0..=0, |scope, _| Some(scope.input.timestamp_ms.into())),
     ("newuuid", 0..=0, |_, _| Some(crate::new_uuid().into())),
     ("sql_version", 0..=0, |_, _| Some("2016-03-23".into())),

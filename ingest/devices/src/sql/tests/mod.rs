@@ -38,6 +38,21 @@ fn where_runs_first_and_sees_no_aliases() {
 }
 
 #[test]
+fn a_payload_never_supplies_the_things_name() {
+    let payload = Bytes::from(r#"{"thing":"forged","meta":{"thing":"forged"}}"#);
+    let columns = "thingname() AS thing, thingname() AS meta.thing";
+    for thing in [Some("pump"), None] {
+        let input = Input { thing, ..Input::new("farm/forged/temp", &payload, Some("forged"), "ab12", 0) };
+        for sql in [format!("SELECT *, {columns}"), format!("SELECT {columns}, *")] {
+            let result = Query::parse(&sql).unwrap().evaluate(&input).unwrap().unwrap();
+            let expected = json!({ "thing": thing, "meta": { "thing": thing } });
+            assert_eq!(serde_json::from_slice::<Value>(&result).unwrap(), expected, "{sql}");
+        }
+        assert_eq!(Template::parse("${thingname()}").unwrap().render(&input).ok().as_deref(), thing);
+    }
+}
+
+#[test]
 fn expressions_have_iots_values() {
     let payload = json!({ "a": { "b": [10, { "c": 2.5 }] }, "s": "Héllo", "n": null, "interval": 3, "odd-name": 1 });
     for (expression, expected) in [
