@@ -312,6 +312,10 @@ impl Scalar {
     /// For integers beyond a bigint.
     pub const WIDE_INTEGER: Scalar = Scalar::Decimal { precision: PRECISION_MAX, scale: 0 };
 
+    pub fn is_number(self) -> bool {
+        matches!(self, Scalar::Int | Scalar::Bigint | Scalar::Double | Scalar::Decimal { .. })
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Scalar::Boolean => "boolean",

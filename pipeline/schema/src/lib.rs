@@ -10,6 +10,7 @@
 //!
 //! Invariant: a conversion is exact, or it was declared, or it is reported. This crate does no I/O.
 
+mod ambiguity;
 mod columns;
 pub mod decimal;
 mod declaration;
@@ -18,6 +19,7 @@ mod evolution;
 pub mod freeze;
 pub mod json;
 mod non_finite;
+mod notation;
 pub mod postgres;
 mod proposal;
 mod reference;
@@ -28,11 +30,13 @@ pub mod time;
 pub mod tokens;
 pub mod widen;
 
+pub use ambiguity::{Ambiguities, Ambiguity, Doubt};
 pub use columns::{
     COLUMNS_MAX, DEPTH_MAX, Field, NAME_BYTES_MAX, SCHEMA_BYTES_MAX, Scalar, Schema, Type, check_name, quote,
 };
 pub use declaration::{DECLARATION_BYTES_MAX, Declaration, Envelope, Format};
 pub use decode::{Decoder, Misfit, Row, Target};
 pub use non_finite::non_finite_to_null;
+pub use notation::DecimalMark;
 pub use proposal::Proposal;
 pub use reference::{REFERENCE_BYTES_MAX, ReferenceTable};

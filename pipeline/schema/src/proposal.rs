@@ -1,26 +1,55 @@
 //! Proposes a declaration for sample records, by the policy *scan*.
+//!
+//! Invariant: the proposed type keeps a code such as `02134` or `2.10` as it is written.
 
 use indexmap::IndexMap;
 
-use crate::decimal::loses_digits;
+use crate::notation::{self, DecimalMark};
 use crate::shape::{FieldBudget, Kind, Shape};
 use crate::{
     COLUMNS_MAX, Declaration, Decoder, Envelope, Field, Format, Scalar, Schema, Target, Type, check_name, json,
 };
 
-/// Programs print a double with up to 17 digits, of which the last may be noise.
-const DOUBLE_CHARS_MAX: usize = 19;
+/// DuckDB computes with decimals of up to 18 digits in 64 bits.
+const DECIMAL_PRECISION: u8 = 18;
 
 /// The types of the fields of some rows.
 #[derive(Default)]
 pub struct Proposal {
-    /// With the number of values of each [`Kind`].
-    fields: IndexMap<String, (Shape, [u64; 5])>,
+    fields: IndexMap<String, Column>,
     budget: FieldBudget,
     has_texts: bool,
+    decimal_mark: Option<DecimalMark>,
+}
+
+/// What a field's values have shown.
+#[derive(Default)]
+struct Column {
+    shape: Shape,
+    /// The number of values of each [`Kind`].
+    counts: [u64; 5],
+    /// The first text that a column of numbers would alter.
+    code: Option<String>,
+    /// Of the texts that spell numbers.
+    scale: Scale,
+}
+
+/// The number of digits after the point.
+#[derive(Copy, Clone, PartialEq, Eq, Default)]
+enum Scale {
+    #[default]
+    Unseen,
+    /// A decimal of this scale prints every value as it is written.
+    Fixed(u8),
+    Mixed,
 }
 
 impl Proposal {
+    /// For texts whose numbers have this mark, and perhaps separators of thousands.
+    pub fn with_decimal_mark(decimal_mark: Option<DecimalMark>) -> Proposal {
+        Proposal { decimal_mark, ..Proposal::default() }
+    }
+
     /// Finds the envelope, the format and the columns.
     pub fn for_records(records: &[&[u8]]) -> Result<Declaration, String> {
         let envelope = records.iter().any(|record| record.starts_with(b"\x1f\x8b")).then_some(Envelope::Gzip);
@@ -45,8 +74,12 @@ impl Proposal {
     /// With `are_texts`, a string that spells a number or a boolean is one. `007` spells none.
     pub fn observe(&mut self, object: &str, are_texts: bool) -> Result<(), String> {
         for (name, value) in json::members(object)? {
-            match json::string(value).filter(|_| are_texts) {
-                Some(text) => self.observe_text(&name, &text),
+            match json::string(value) {
+                Some(text) if are_texts => self.observe_text(&name, &text),
+                Some(text) => {
+                    self.observe_value(&name, value);
+                    self.observe_code(&name, &text, &text);
+                }
                 None => self.observe_value(&name, value),
             }
         }
@@ -56,53 +89,90 @@ impl Proposal {
     /// Without the fields whose names a schema can't have.
     pub fn schema(&self) -> Schema {
         let mut schema = Schema::default();
-        for (name, (shape, counts)) in &self.fields {
-            let is_mixed = counts.iter().filter(|count| **count > 0).count() != 1;
-            let data_type = match shape.column_type(*counts) {
-                _ if self.has_texts && (is_mixed || shape.rounds_integers()) => Type::Scalar(Scalar::String),
-                _ if is_mixed && counts[Kind::List as usize] + counts[Kind::Object as usize] > 0 => {
-                    Type::Scalar(Scalar::Json)
-                }
-                found => found.map_or(Type::Scalar(Scalar::Json), |(data_type, _)| data_type),
-            };
+        for (name, column) in &self.fields {
             if check_name(name).is_ok() && schema.position(name).is_none() {
-                schema.fields.push(Field { name: name.clone(), data_type });
+                schema.fields.push(Field { name: name.clone(), data_type: column.data_type(self.has_texts) });
             }
         }
         schema
     }
 
+    /// The field's first text that a column of numbers would take but alter, such as `02134` or `2.10`.
+    pub fn code(&self, name: &str) -> Option<&str> {
+        self.fields.get(name)?.code.as_deref()
+    }
+
     fn observe_text(&mut self, name: &str, text: &str) {
         self.has_texts = true;
         let plain = text.trim().to_ascii_lowercase();
-        self.observe_value(
-            name,
-            &match plain.as_str() {
-                "" => "null".into(),
-                "true" | "false" => plain,
-                _ if is_number(&plain) => plain,
-                _ => serde_json::Value::from(text).to_string(),
-            },
-        );
+        let plain = match self.decimal_mark {
+            Some(mark) => mark.normalize(&plain),
+            None => Some(plain),
+        };
+        match plain.as_deref() {
+            Some("") => self.observe_value(name, "null"),
+            Some(word @ ("true" | "false")) => self.observe_value(name, word),
+            Some(number) if notation::is_number(number) => {
+                self.observe_value(name, number);
+                if let Some(column) = self.fields.get_mut(name) {
+                    column.scale = column.scale.with(number);
+                }
+            }
+            _ => self.observe_value(name, &serde_json::Value::from(text).to_string()),
+        }
+        self.observe_code(name, text, plain.as_deref().unwrap_or_default());
     }
 
     fn observe_value(&mut self, name: &str, value: &str) {
         if self.fields.len() < COLUMNS_MAX || self.fields.contains_key(name) {
-            let (shape, counts) = self.fields.entry(name.into()).or_default();
-            if let Ok(Some::<Kind>(kind)) = shape.observe(value, &mut self.budget) {
-                counts[kind as usize] += 1;
+            let column = self.fields.entry(name.into()).or_default();
+            if let Ok(Some::<Kind>(kind)) = column.shape.observe(value, &mut self.budget) {
+                column.counts[kind as usize] += 1;
             }
+        }
+    }
+
+    /// `plain` is the text with a decimal point.
+    fn observe_code(&mut self, name: &str, text: &str, plain: &str) {
+        if let Some(column) = self.fields.get_mut(name)
+            && column.code.is_none()
+            && notation::is_code(plain)
+        {
+            column.code = Some(text.trim().into());
         }
     }
 }
 
-/// Whether a bigint or a double holds all that the text says. `12e3` may be a part's number.
-fn is_number(text: &str) -> bool {
-    text.parse::<serde_json::Number>().is_ok_and(|number| {
-        number.is_i64()
-            || (text.contains('.') || text.contains("e-"))
-                && (text.len() <= DOUBLE_CHARS_MAX || !loses_digits::<f64>(text))
-    })
+impl Column {
+    fn data_type(&self, has_texts: bool) -> Type {
+        let count = |kind: Kind| self.counts[kind as usize];
+        let is_mixed = self.counts.iter().filter(|count| **count > 0).count() != 1;
+        if has_texts && (is_mixed || self.shape.rounds_integers()) {
+            return Type::Scalar(Scalar::String);
+        }
+        if is_mixed && count(Kind::List) + count(Kind::Object) > 0 {
+            return Type::Scalar(Scalar::Json);
+        }
+        match (&self.code, self.scale) {
+            // Amounts such as 12.50 and 9.99. Among 2.1 and 2.10, the zero may tell two versions apart.
+            (Some(_), Scale::Fixed(scale)) if count(Kind::Text) == 0 => {
+                Type::Scalar(Scalar::Decimal { precision: DECIMAL_PRECISION, scale })
+            }
+            (Some(_), _) => Type::Scalar(Scalar::String),
+            (None, _) => self.shape.column_type(self.counts).map_or(Type::Scalar(Scalar::Json), |(found, _)| found),
+        }
+    }
+}
+
+impl Scale {
+    fn with(self, number: &str) -> Scale {
+        let digits = number.bytes().filter(u8::is_ascii_digit).count();
+        let own = match notation::scale(number) {
+            Some(scale) if digits <= usize::from(DECIMAL_PRECISION) => Scale::Fixed(scale as u8),
+            _ => Scale::Mixed,
+        };
+        if self == Scale::Unseen || self == own { own } else { Scale::Mixed }
+    }
 }
 
 /// `None` unless most parts have this format.

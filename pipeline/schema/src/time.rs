@@ -1,4 +1,6 @@
-//! Reads times from numbers and text.
+//! Reads times from numbers and text: the one parser of declared schemas, a query's `--schema` and `--time-field`.
+
+use std::ops::Range;
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
@@ -12,9 +14,23 @@ const TIME_MS_MAX: f64 = 1e14;
 
 const UNIT_NAMES: [&str; 4] = ["epoch-s", "epoch-ms", "epoch-us", "epoch-ns"];
 
+/// The digits of a compact time: up to the day, the minute, the second or the millisecond. With ten digits, a number is
+/// seconds since the epoch, because those will look like dates from 2030 on.
+const COMPACT_DIGITS: [usize; 4] = [8, 12, 14, 17];
+const COMPACT_YEARS: Range<u16> = 1900..2100;
+
+/// As seconds, these are before 1973. They are also years, months such as `202602`, and a spreadsheet's days.
+const EARLY_SECONDS: Range<f64> = 1e3..1e8;
+
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub(crate) enum EpochEvidence {
+    MayBeDate,
+    IsCount,
+}
+
 #[derive(Debug)]
 pub(crate) enum TimeFormat {
-    /// As [`instant`] reads it.
+    /// ISO 8601, a compact time such as `202602251320`, or a count since the epoch in the unit that its size suggests.
     Any,
     Epoch {
         per_ms: f64,
@@ -41,10 +57,10 @@ impl TimeFormat {
     pub fn timestamp(&self, text: &str, zone: &TimeZone) -> Option<Timestamp> {
         let number = || text.parse().ok().map(Value::Number);
         let time = match self {
-            TimeFormat::Any => match (compact(text), number()) {
-                (Some(time), _) => in_zone(time, zone)?,
-                (None, Some(number)) => since_epoch(&number)?,
-                (None, None) => text.parse().ok().or_else(|| in_zone(text.parse().ok()?, zone))?,
+            TimeFormat::Any if is_compact(text) => in_zone(compact(text)?, zone)?,
+            TimeFormat::Any => match number() {
+                Some(number) => since_epoch(&number)?,
+                None => text.parse().ok().or_else(|| in_zone(text.parse().ok()?, zone))?,
             },
             TimeFormat::Epoch { per_ms } => in_unit(&number()?, *per_ms)?,
             TimeFormat::Pattern(pattern) => {
@@ -79,10 +95,66 @@ impl TimeFormat {
     }
 }
 
-/// `20260225` and `20260225132005`. As counts since the epoch, they would be in 1970 and 2612.
+/// Reads a value as a declared `timestamp` without a time format does. A time without an offset is in UTC.
+pub fn instant(value: &Value) -> Option<Timestamp> {
+    match value {
+        Value::String(text) => TimeFormat::Any.timestamp(text.trim(), &TimeZone::UTC),
+        Value::Number(number) => TimeFormat::Any.timestamp(&number.to_string(), &TimeZone::UTC),
+        _ => None,
+    }
+}
+
+/// `None` unless the text is read as a count since the epoch.
+pub(crate) fn epoch_evidence(text: &str) -> Option<EpochEvidence> {
+    if is_compact(text) {
+        return None;
+    }
+    let number = text.parse::<serde_json::Number>().ok()?.as_f64()?;
+    let may_end_with_hour = text.len() == 10 && starts_with_date(text);
+    if may_end_with_hour || EARLY_SECONDS.contains(&number) {
+        Some(EpochEvidence::MayBeDate)
+    } else {
+        Some(EpochEvidence::IsCount)
+    }
+}
+
+/// As counts since the epoch, `20260225`, `202602251320` and `20260225132005` would be in 1970, 1976 and 2612.
+fn is_compact(text: &str) -> bool {
+    let (digits, _) = split_fraction(text);
+    COMPACT_DIGITS.contains(&digits.len()) && starts_with_date(digits)
+}
+
+/// Takes 30 February too, which must be an error, and no time in 1970.
+fn starts_with_date(digits: &str) -> bool {
+    let is_in = |place: Range<usize>, range: Range<u16>| digits[place].parse().is_ok_and(|part| range.contains(&part));
+    digits.bytes().all(|byte| byte.is_ascii_digit())
+        && is_in(0..4, COMPACT_YEARS)
+        && is_in(4..6, 1..13)
+        && is_in(6..8, 1..32)
+}
+
+/// Reads a text for which [`is_compact`] holds.
 fn compact(text: &str) -> Option<DateTime> {
-    let pattern = [(8, "%Y%m%d"), (14, "%Y%m%d%H%M%S")].into_iter().find(|(length, _)| *length == text.len())?.1;
-    DateTime::strptime(pattern, text).ok().filter(|time| (1900..2100).contains(&time.year()))
+    let (digits, fraction) = split_fraction(text);
+    let (date, time) = digits.split_at(8);
+    let basic = match (time.len(), fraction) {
+        (0, "") => date.to_owned(),
+        (9, "") => format!("{date}T{}.{}", &time[..6], &time[6..]),
+        (_, "") => format!("{date}T{time}"),
+        (6, _) => format!("{date}T{time}.{fraction}"),
+        _ => return None,
+    };
+    basic.parse().ok()
+}
+
+/// Drops the fraction's last zeros: data frames write `20260225.0` in a column that has gaps.
+fn split_fraction(text: &str) -> (&str, &str) {
+    match text.split_once('.') {
+        Some((whole, fraction)) if fraction.bytes().all(|byte| byte.is_ascii_digit()) => {
+            (whole, fraction.trim_end_matches('0'))
+        }
+        _ => (text, ""),
+    }
 }
 
 /// `%Y` would take `26` for the year 26.
@@ -95,14 +167,6 @@ fn by_pattern(pattern: &str, text: &str) -> Option<strtime::BrokenDownTime> {
 fn in_zone(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
     let found = zone.to_ambiguous_timestamp(time);
     if matches!(found.offset(), AmbiguousOffset::Gap { .. }) { None } else { found.earlier().ok() }
-}
-
-/// Text without an offset is in UTC. A number counts seconds, ms, µs or ns since the epoch, depending on its size.
-pub fn instant(value: &Value) -> Option<Timestamp> {
-    let Value::String(text) = value else { return since_epoch(value) };
-    let civil = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
-    let number = || since_epoch(&Value::Number(text.parse().ok()?));
-    text.parse().ok().or_else(number).or_else(civil)
 }
 
 fn since_epoch(value: &Value) -> Option<Timestamp> {

@@ -7,6 +7,7 @@
 
 mod delimited;
 mod envelope;
+mod header;
 pub(crate) mod protobuf;
 mod value;
 
@@ -109,6 +110,7 @@ impl Decoder {
             (None, Format::Json) => text()?.into(),
             (None, format) => {
                 let values = if format == Format::Csv {
+                    self.check_header(&payload)?;
                     delimited::values(text()?, self.delimiter)?
                 } else {
                     vec![text()?.into()]
@@ -133,6 +135,14 @@ impl Decoder {
         Ok(row)
     }
 
+    /// Fails if the data starts with a CSV header that has the columns in another order.
+    pub fn check_header(&self, data: &[u8]) -> Result<(), String> {
+        if self.format != Format::Csv {
+            return Ok(());
+        }
+        header::check_order(data, self.delimiter, &self.schema.fields[..self.declared_columns])
+    }
+
     /// The texts of a delimited part.
     pub(crate) fn values(&self, part: &[u8]) -> Result<Vec<String>, String> {
         delimited::values(envelope::text(&self.open(part)?.1)?, self.delimiter)
@@ -154,7 +164,7 @@ impl Decoder {
         let lines = || data.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         let lines = || Vec::from_iter(lines().filter(|line| !line.trim_ascii().is_empty()));
         match self.format {
-            Format::Csv => delimited::lines(data, self.delimiter),
+            Format::Csv => self.split_csv(data),
             _ if self.envelope.is_none() => vec![data],
             // By lines, one bad document fails alone.
             Format::Json => json::utf8(data)
@@ -163,6 +173,17 @@ impl Decoder {
             Format::Text => lines(),
             Format::Protobuf => vec![data],
         }
+    }
+
+    /// A header in another order stays one part with the lines under it, so that they fail with it.
+    fn split_csv<'a>(&self, data: &'a [u8]) -> Vec<&'a [u8]> {
+        let mut lines = delimited::lines(data, self.delimiter);
+        if let Some(index) = lines.iter().position(|line| self.check_header(line).is_err()) {
+            let start = lines[index].as_ptr().addr() - data.as_ptr().addr();
+            lines.truncate(index);
+            lines.push(&data[start..]);
+        }
+        lines
     }
 
     /// A line may lack the last columns, which a later version has added.

@@ -85,6 +85,8 @@ impl Converter {
                 row.json.push_str(&converted.ok_or_else(|| {
                     if *scalar == Scalar::Timestamp && fits_in_utc() {
                         format!("{value:.40} is a time that the zone's clock skips")
+                    } else if matches!(scalar, Scalar::Timestamp | Scalar::Date) {
+                        format!("{value:.40} is not of type {scalar}, or needs another --time-format")
                     } else {
                         format!("{value:.40} is not of type {scalar}")
                     }
@@ -145,13 +147,12 @@ impl Converter {
         let (is_null, text) = (self.is_null(&text), text.trim());
         let is_word = |words: &[&str], text: &str| words.iter().any(|word| word.eq_ignore_ascii_case(text));
         let integer = || text.parse::<i128>().ok().or_else(|| Decimal::parse(text)?.to_integer());
-        let is_number = matches!(scalar, Scalar::Int | Scalar::Bigint | Scalar::Double | Scalar::Decimal { .. });
         Some(match scalar {
             _ if is_null => "null".into(),
             Scalar::String if kind == Kind::String => value.into(),
             Scalar::String => format!("\"{value}\"").into(),
             _ if text.is_empty() => "null".into(),
-            _ if is_number && is_word(&["nan", "inf", "infinity"], text.trim_start_matches(['-', '+'])) => {
+            _ if scalar.is_number() && is_word(&["nan", "inf", "infinity"], text.trim_start_matches(['-', '+'])) => {
                 *has_non_finite = true;
                 "null".into()
             }

@@ -2,6 +2,7 @@
 
 mod evolution;
 mod formats;
+mod spellings;
 mod values;
 
 use braid_schema::{Declaration, Decoder, Target};
