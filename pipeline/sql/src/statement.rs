@@ -18,6 +18,8 @@ use crate::{Column, Error, Rows, pitfalls, relation, rows};
 const STREAMS_MAX: usize = 16;
 /// DuckDB's guide asks for 125 MB for each thread.
 const THREAD_MEMORY_BYTES: u64 = 128 << 20;
+/// A spreadsheet runs a cell that starts with one of these. The console's download escapes the same.
+const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
 /// A parsed query with its DuckDB process. Dropping it ends the process and removes its files.
 pub struct Statement {
@@ -34,6 +36,8 @@ pub enum FileFormat {
     /// One object per line. DuckDB writes `NaN` and `Infinity` bare.
     Json,
     Csv,
+    /// CSV with a byte order mark, in which no text is a formula.
+    Spreadsheet,
     Parquet,
 }
 
@@ -106,15 +110,17 @@ impl Statement {
     /// Runs the query to its end. Returns the result as a temporary file, and its number of rows.
     pub async fn export(mut self, format: FileFormat) -> Result<(File, u64), Error> {
         let path = self.session.directory().join("result");
-        let options = match format {
-            FileFormat::Json => "FORMAT json",
-            FileFormat::Csv => "FORMAT csv, HEADER",
-            FileFormat::Parquet => "FORMAT parquet",
+        let target = literal(&path.to_string_lossy());
+        let table = subquery(&self.text);
+        let (query, options) = match format {
+            FileFormat::Json => (table, "FORMAT json".to_owned()),
+            FileFormat::Csv => (table, "FORMAT csv, HEADER".to_owned()),
+            FileFormat::Spreadsheet => {
+                let columns = self.describe().await?;
+                (escape_formulas(&columns, &table), spreadsheet_options(&columns))
+            }
+            FileFormat::Parquet => (refuse_rounding(&self.describe().await?, table), "FORMAT parquet".to_owned()),
         };
-        let (mut query, target) = (subquery(&self.text), literal(&path.to_string_lossy()));
-        if format == FileFormat::Parquet {
-            query = refuse_rounding(&self.describe().await?, query);
-        }
         let output = self.run(&format!("COPY (FROM {query}) TO ({target}) ({options}, RETURN_FILES)")).await?;
         let rows = serde_json::from_slice::<Value>(&output).ok().and_then(|row| row["Count"].as_u64());
         let rows = rows.ok_or_else(|| braid_duckdb::Error::Stopped("it did not count the rows".to_owned()))?;
@@ -153,6 +159,31 @@ pub fn explain(error: braid_duckdb::Error, query: &str, tables: &[&Table]) -> Er
     error.message = error.message.lines().next().unwrap_or_default().trim_end_matches('!').to_owned();
     let lines = std::iter::once(error.to_string()).chain(tables.iter().copied().map(Table::describe_fields));
     Error::Query(lines.collect::<Vec<_>>().join("\n"))
+}
+
+/// Returns a table expression with an apostrophe before each text that a spreadsheet would run.
+fn escape_formulas(columns: &[Column], table: &str) -> String {
+    let names = Vec::from_iter((0..columns.len()).map(|index| format!("c{index}")));
+    let starts = FORMULA_STARTS.map(|start| literal(&start.to_string())).join(", ");
+    let cells = columns.iter().zip(&names).map(|(column, name)| {
+        if column.is_number {
+            name.clone()
+        } else {
+            format!("CASE WHEN left({name}::VARCHAR, 1) IN ({starts}) THEN '''' ELSE '' END || {name}::VARCHAR")
+        }
+    });
+    format!("(SELECT {} FROM {table} braid_result({}))", Vec::from_iter(cells).join(", "), names.join(", "))
+}
+
+/// Quotes every value and name: where the separator is a semicolon, a spreadsheet would find a formula in a bare `a;=1`.
+fn spreadsheet_options(columns: &[Column]) -> String {
+    let names = columns.iter().map(|Column { name, .. }| {
+        let apostrophe = if name.starts_with(FORMULA_STARTS) { "'" } else { "" };
+        format!("\"{apostrophe}{}\"", name.replace('"', "\"\""))
+    });
+    // Without the byte order mark, Excel does not read UTF-8.
+    let header = literal(&format!("\u{feff}{}\n", Vec::from_iter(names).join(",")));
+    format!("FORMAT csv, HEADER false, FORCE_QUOTE *, PREFIX ({header}), SUFFIX ({})", literal("\n"))
 }
 
 /// DuckDB writes a `HUGEINT` to Parquet as a double. The returned table expression fails at a value that this would round.

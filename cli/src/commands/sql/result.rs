@@ -23,6 +23,8 @@ pub enum ResultFormat {
     #[value(alias = "jsonl", alias = "ndjson")]
     Json,
     Csv,
+    /// CSV in which text such as =1+1 is no formula
+    Spreadsheet,
     Parquet,
 }
 
@@ -42,6 +44,7 @@ impl Destination {
             None | Some(ResultFormat::Table) => None,
             Some(ResultFormat::Json) => Some(FileFormat::Json),
             Some(ResultFormat::Csv) => Some(FileFormat::Csv),
+            Some(ResultFormat::Spreadsheet) => Some(FileFormat::Spreadsheet),
             Some(ResultFormat::Parquet) => Some(FileFormat::Parquet),
         };
         match (format, out) {
