@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use braid_client::{Client, Position, Record, SequenceNumber, Shard};
 use braid_pipeline::DeclaredSchema;
-use braid_schema::{Declaration, Decoder, Target};
+use braid_schema::{Ambiguities, Ambiguity, Declaration, Decoder, Format, Scalar, Schema, Target, Type};
 use braid_stream::Offset;
 use futures_util::future::try_join_all;
 use serde::Serialize;
@@ -71,6 +71,24 @@ pub async fn fetch(client: &Client, stream: &str, version: Version) -> Result<Op
 
 pub fn decoder(declaration: &Declaration) -> Result<Decoder, Error> {
     Decoder::new(declaration, Target::Json).map_err(Error::Invalid)
+}
+
+/// Each column's first value that fits its type but has a second likely meaning, unless another value settles that.
+pub fn ambiguities(declaration: &Declaration, records: &[Record]) -> Result<Vec<Ambiguity>, Error> {
+    let delimiter = (declaration.format == Format::Csv).then(|| declaration.delimiter.unwrap_or(','));
+    let mut ambiguities = Ambiguities::new(declaration, delimiter).map_err(Error::Invalid)?;
+    // As strings, the values stay as they are written.
+    let mut texts = Schema::parse_optional(&declaration.columns).map_err(Error::Invalid)?;
+    for field in &mut texts.fields {
+        field.data_type = Type::Scalar(Scalar::String);
+    }
+    let decoder = decoder(&declaration.overlaid(&texts).map_err(Error::Invalid)?)?;
+    for part in records.iter().flat_map(|record| decoder.parts(&record.data)) {
+        if let Ok(Some(row)) = decoder.row(&part) {
+            ambiguities.observe(&row.json);
+        }
+    }
+    Ok(ambiguities.unresolved().cloned().collect())
 }
 
 /// The oldest and the newest records of some shards that have any, each shard's in order.

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::input::{self, Item, Keys, Sink, TextOptions};
+use crate::input::{self, HeaderCheck, Item, Keys, Notation, Sink, TextOptions};
 use crate::interrupt::{self, unless_interrupted};
 use crate::output::{Format, note, print_json, print_line, progress};
 use crate::records::sender::{DELIVERY_MIN, Guarantee, RecordSender, Tally, watch_throttling};
@@ -86,6 +86,9 @@ pub struct Args {
 
     #[command(flatten)]
     text: TextOptions,
+
+    #[command(flatten)]
+    notation: Notation,
 }
 
 /// A single record waits for none before it. So it is tried only for as long as the user's patience lasts, and at least
@@ -136,9 +139,10 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let mut import = sender.import(args.input_number.unwrap_or(0))?;
     let cluster = if import.is_some() { cluster_id(&client, &args.stream).await } else { None };
 
+    let headers = HeaderCheck::new(&client, &args.stream);
     let started = Instant::now();
     let (stopped, interrupted) = tokio::select! {
-        result = put_all(reader, hash, &mut sender, import.as_mut()) => (result.err(), false),
+        result = put_all(reader, hash, &headers, &mut sender, import.as_mut()) => (result.err(), false),
         () = interrupt::interrupted() => (Some(interrupt::failure("interrupted: what follows was not put")), true),
     };
     let mut tally = sender.finish(interrupted).await?;
@@ -180,6 +184,7 @@ async fn check_not_restored(client: &Client, stream: &str, cluster: &str) -> Res
 async fn put_all(
     reader: Reader,
     hash: Option<HashKey>,
+    headers: &HeaderCheck<'_>,
     sender: &mut RecordSender,
     mut import: Option<&mut Import>,
 ) -> Result<(), Failure> {
@@ -187,7 +192,9 @@ async fn put_all(
     // The labels of the records that the import holds back.
     let mut labels = Vec::new();
     while let Some(item) = items.recv().await {
-        let Item { position, label, key, data } = item?;
+        let item = item?;
+        headers.check(&item).await?;
+        let Item { position, label, key, data } = item;
         let record = PutRecord::new(key, data).explicit_hash_key(hash);
         let Some(import) = &mut import else {
             sender.put_record(label, record).await?;
@@ -268,7 +275,8 @@ type Reader = Box<dyn FnOnce(Sink<'_, Item>) -> Result<(), Failure> + Send>;
 
 /// Opens the input. Also returns its size, if that is known.
 fn open_input(args: &Args, format: Format) -> Result<(Reader, Option<u64>), Failure> {
-    args.text.check()?;
+    let options = args.text.clone().with_notation(args.notation.clone());
+    options.check()?;
     let keys = match (&args.key, &args.key_field) {
         (Some(key), _) => Keys::Fixed(key.clone()),
         (None, Some(field)) => Keys::Field(field.clone()),
@@ -294,9 +302,8 @@ fn open_input(args: &Args, format: Format) -> Result<(Reader, Option<u64>), Fail
     if let Some(advice) = args.text.advice(&path.extension().unwrap_or_default().to_string_lossy(), &keys) {
         note(format, advice);
     }
-    let options = args.text.clone();
     let reader: Reader = Box::new(move |sink| {
-        options.read(source, &keys, sink)?.iter().for_each(|text| note(format, text));
+        options.read(source, &keys, sink)?.notes.iter().for_each(|text| note(format, text));
         Ok(())
     });
     Ok((reader, bytes))

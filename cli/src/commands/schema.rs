@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use braid_admin::resources::spec_json;
 use braid_admin::schemas::{self, Preview, Version};
 use braid_admin::text::counted;
-use braid_client::Client;
+use braid_client::{Client, Record};
 use braid_pipeline::harm::{self, Harm};
-use braid_schema::{Declaration, Envelope, Format as RecordFormat, Proposal, Schema};
+use braid_schema::{Declaration, Doubt, Envelope, Format as RecordFormat, Proposal, Schema};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -115,6 +115,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let proposed = Proposal::for_records(&Vec::from_iter(records.iter().map(|record| &record.data[..])))
                 .map_err(Failure::failed)?;
             report(&stream, &Preview::new(&schemas::decoder(&proposed)?, &records), format);
+            warn_of_ambiguities(&proposed, &records, format);
             print(&proposed, format)
         }
         Command::Show { stream, version } => {
@@ -145,6 +146,7 @@ impl Set {
             .or_else(|error| if self.force { Ok(Vec::new()) } else { Err(error) })?;
         let preview = Preview::new(&schemas::decoder(&new)?, &records);
         report(stream, &preview, format);
+        warn_of_ambiguities(&new, &records, format);
         let is_same = old.as_ref() == Some(&new);
         if self.dry_run {
             let rows = Vec::from_iter(preview.examples.iter().map(|row| escaped(row))).join("\n");
@@ -235,6 +237,17 @@ fn report(stream: &str, preview: &Preview, format: Format) {
     }
     if !preview.empty_columns.is_empty() {
         print_warning(&format!("no row has a value for {}", preview.empty_columns.join(", ")), format);
+    }
+}
+
+fn warn_of_ambiguities(declaration: &Declaration, records: &[Record], format: Format) {
+    // The search fails only for a schema at the limit of its size, which must stay usable.
+    for ambiguity in schemas::ambiguities(declaration, records).unwrap_or_default() {
+        let advice = match ambiguity.doubt {
+            Doubt::Point => "it is read as a fraction; for thousands, declare a string, or `put` with --decimal-comma",
+            Doubt::Epoch => "it is read as seconds, unless you give --time-format",
+        };
+        print_warning(&escaped(&format!("{ambiguity}: {advice}")), format);
     }
 }
 

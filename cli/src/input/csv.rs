@@ -13,7 +13,7 @@ use serde::Serializer;
 use super::{NOT_UTF_8, Row, Sink, Text, TextOptions, malformed, too_long, unreadable};
 use crate::exit::Failure;
 
-const DELIMITERS: [u8; 4] = *b",;\t|";
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// As many as a spreadsheet has.
 const COLUMNS_MAX: usize = 16_384;
@@ -28,7 +28,8 @@ pub fn parse_delimiter(text: &str) -> Result<u8, String> {
     }
 }
 
-pub(super) fn read(text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row>) -> Result<(), Failure> {
+/// Returns the delimiter, unless the input is empty.
+pub(super) fn read(text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row>) -> Result<Option<u8>, Failure> {
     // With this line feed, only an unclosed quote makes a row reach the end of the input.
     let mut feed = Feed::new(Box::new(text.chain(&b"\n"[..])), 1);
     let mut delimiter = options.delimiter;
@@ -36,7 +37,7 @@ pub(super) fn read(text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row>) -
         let is_skipped = feed.line <= options.skip_lines.unwrap_or(0);
         let line = feed.next_line(!is_skipped).map_err(|e| feed.failure(&e))?;
         match line[..] {
-            [] => return Ok(()),
+            [] => return Ok(None),
             _ if is_skipped || line.trim_ascii().is_empty() => {}
             // Excel's way to name the delimiter.
             [b's', b'e', b'p', b'=', named, b'\r' | b'\n'] => delimiter = delimiter.or(Some(named)),
@@ -47,23 +48,21 @@ pub(super) fn read(text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row>) -
     let feed = Feed::new(Box::new(Cursor::new(header).chain(feed.text)), feed.row_line);
     let mut reader = ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(feed);
 
-    let Some(header) = next_row(&mut reader)? else { return Ok(()) };
+    let Some(header) = next_row(&mut reader)? else { return Ok(None) };
     let names = column_names(&header).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
     // In `a, b, c` the space belongs to the delimiter.
     let is_padded = header.iter().skip(1).all(|name| name.starts_with(' '));
-    let decoder = options.decoder(&names).map_err(|why| reader.get_ref().malformed(&why))?;
+    let mut typing = options.typing(&names, delimiter).map_err(|why| reader.get_ref().malformed(&why))?;
     for position in 1.. {
         let Some(row) = next_row(&mut reader)? else { break };
         let mut data = to_json(&names, &row, is_padded).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
-        if let Some(decoder) = &decoder {
-            let typed = decoder.row_of_texts(&String::from_utf8_lossy(&data)).and_then(|row| row.whole());
-            data = typed
-                .map_err(|why| reader.get_ref().malformed(&why).hint("--null names a text that stands for no value."))?
-                .into();
+        if let Some(typing) = &mut typing {
+            let typed = typing.next_csv_row(&String::from_utf8_lossy(&data));
+            data = typed.map_err(|refusal| reader.get_ref().malformed(&refusal.reason).hint(refusal.hint))?.into();
         }
         sink(Row { position, line: reader.get_ref().row_line, data })?;
     }
-    Ok(())
+    Ok(Some(delimiter))
 }
 
 /// The most frequent delimiter outside quotes.

@@ -8,17 +8,19 @@
 
 mod chunks;
 mod csv;
+mod headers;
 mod json;
 mod keys;
 mod lines;
 #[cfg(test)]
 mod tests;
+mod typing;
 
 use std::fmt::Display;
 use std::io::{self, BufRead, Cursor, Read};
 
 use braid_env::text::{self, Encoding};
-use braid_schema::{Declaration, Decoder, Schema, Target};
+use braid_schema::Schema;
 use braid_stream::limits::RECORD_BYTES_CEILING;
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -27,7 +29,9 @@ use crate::exit::{Exit, Failure};
 use crate::units::size::bytes_text;
 pub use chunks::chunks;
 pub use csv::parse_delimiter;
+pub use headers::HeaderCheck;
 pub use keys::Keys;
+pub use typing::{Notation, Typing};
 
 /// Records read ahead, before the producer takes them.
 const READ_AHEAD: usize = 64;
@@ -73,6 +77,10 @@ pub struct TextOptions {
     /// The file is still being written: leave a last line without a line feed for the next run
     #[arg(long, conflicts_with = "format")]
     growing: bool,
+
+    /// The caller flattens these options itself, because clap empties a group that has another inside.
+    #[arg(skip)]
+    notation: Notation,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, clap::ValueEnum)]
@@ -95,6 +103,15 @@ pub struct Item {
     pub label: String,
     pub key: String,
     pub data: Bytes,
+}
+
+/// What a reader has found, besides the records.
+#[derive(Default, Debug)]
+pub struct Summary {
+    /// About what it left out.
+    pub notes: Vec<String>,
+    /// Of CSV with a header.
+    pub delimiter: Option<u8>,
 }
 
 /// A record without its key.
@@ -149,21 +166,23 @@ impl TextOptions {
         Ok((TextOptions { format, delimiter, skip_lines, ..TextOptions::default() }, Cursor::new(head).chain(text)))
     }
 
+    pub fn with_notation(self, notation: Notation) -> TextOptions {
+        TextOptions { notation, ..self }
+    }
+
     pub fn is_csv(&self) -> bool {
         self.format == Some(TextFormat::Csv)
     }
 
     /// For `--schema`, whose columns must be among the header's `names`.
-    fn decoder(&self, names: &[&str]) -> Result<Option<Decoder>, String> {
+    fn typing(&self, names: &[&str], delimiter: u8) -> Result<Option<Typing>, String> {
         let Some(schema) = &self.schema else { return Ok(None) };
         if let Some(field) =
             schema.fields.iter().find(|field| !names.iter().any(|name| name.eq_ignore_ascii_case(&field.name)))
         {
             return Err(format!("the header has no column {:?}, which --schema names", field.name));
         }
-        let declaration =
-            Declaration { columns: schema.to_string(), nulls: self.nulls.clone(), ..Declaration::default() };
-        Decoder::new(&declaration, Target::Json).map(Some)
+        Typing::new(schema, &self.nulls, &self.notation, Some(delimiter)).map(Some)
     }
 
     /// Refuses options that the format would ignore.
@@ -174,7 +193,13 @@ impl TextOptions {
         if (self.delimiter.is_some() || self.skip_lines.is_some()) && self.format != Some(TextFormat::Csv) {
             return Err(Failure::usage("--delimiter and --skip-lines need --format csv"));
         }
-        Ok(())
+        match &self.schema {
+            Some(schema) => Typing::new(schema, &self.nulls, &self.notation, None).map(drop).map_err(Failure::usage),
+            None if self.notation == Notation::default() => Ok(()),
+            None => {
+                Err(Failure::usage("--time-zone, --time-format, --decimal-comma and --decimal-point need --schema"))
+            }
+        }
     }
 
     /// A note if a file with this extension is about to be read as lines, perhaps by mistake.
@@ -187,8 +212,8 @@ impl TextOptions {
         }
     }
 
-    /// Reads all records. Returns notes about what it left out.
-    pub fn read(&self, input: impl BufRead, keys: &Keys, sink: Sink<'_, Item>) -> Result<Vec<String>, Failure> {
+    /// Reads all records.
+    pub fn read(&self, input: impl BufRead, keys: &Keys, sink: Sink<'_, Item>) -> Result<Summary, Failure> {
         let mut text: Text<'_> = if self.raw {
             Box::new(input)
         } else {
@@ -211,12 +236,13 @@ impl TextOptions {
             let key = keys.key(position, &data).map_err(|why| malformed(&label, why))?;
             sink(Item { position, label, key, data: data.into() })
         };
+        let mut summary = Summary::default();
         match format {
-            TextFormat::Lines => return lines::read(text, self, &mut emit),
+            TextFormat::Lines => summary.notes = lines::read(text, self, &mut emit)?,
             TextFormat::Json => json::read(text, &mut emit)?,
-            TextFormat::Csv => csv::read(text, self, &mut emit)?,
+            TextFormat::Csv => summary.delimiter = csv::read(text, self, &mut emit)?,
         }
-        Ok(Vec::new())
+        Ok(summary)
     }
 }
 

@@ -49,7 +49,7 @@ fn an_array_that_spans_lines_is_not_stored_in_fragments() {
         assert!(read(&format(TextFormat::Lines), text).unwrap().len() > 1);
     }
     assert_eq!(read(&TextOptions::default(), "[INFO] a,\n[\n").unwrap(), ["[INFO] a,", "["]);
-    let notes = TextOptions::default().read(&b"{\n}"[..], &Keys::Random, &mut |_| Ok(())).unwrap();
+    let notes = TextOptions::default().read(&b"{\n}"[..], &Keys::Random, &mut |_| Ok(())).unwrap().notes;
     assert!(notes[0].contains("--format json"));
 }
 

@@ -1,6 +1,7 @@
 //! `braid sql` against real nodes and the real DuckDB.
 
 mod quoting;
+mod spellings;
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

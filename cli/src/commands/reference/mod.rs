@@ -1,6 +1,7 @@
 //! `braid reference`: small tables that SQL joins with streams.
 
-use std::collections::BTreeMap;
+mod columns;
+
 use std::io::BufReader;
 use std::path::PathBuf;
 
@@ -9,15 +10,15 @@ use braid_client::{Client, Reason};
 use braid_pipeline::harm::{Harm, TableChange};
 use braid_pipeline::{Query, Spec};
 use braid_schema::json::{members, string};
-use braid_schema::text::TextTally;
-use braid_schema::{Proposal, REFERENCE_BYTES_MAX, ReferenceTable, Scalar, Schema, Type};
+use braid_schema::{Proposal, REFERENCE_BYTES_MAX, ReferenceTable, Schema};
 use serde_json::json;
 
 use super::documents;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::input::{Keys, TextOptions};
+use crate::input::{Keys, Notation, TextOptions, Typing};
 use crate::output::{Format, print_result, print_warning};
+use columns::{Columns, Retyped};
 
 /// Store small tables that SQL and queries join with streams
 #[derive(clap::Subcommand)]
@@ -30,7 +31,7 @@ pub enum Command {
     ///   braid reference set sites sites.csv
     ///   braid sql "FROM sensors JOIN sites USING (device)"
     #[command(verbatim_doc_comment)]
-    Set(Set),
+    Set(Box<Set>),
     /// List the tables
     List,
     /// Delete a table that no query reads
@@ -61,9 +62,21 @@ pub struct Set {
     /// A text that stands for null, such as NA; repeat it for several
     #[arg(long = "null", value_name = "TEXT", allow_hyphen_values = true)]
     nulls: Vec<String>,
-    /// Store it even if it drops a column that a query names
+    #[command(flatten)]
+    notation: Notation,
+    /// Store it even if it drops a column that a query names, or turns that column into text
     #[arg(long)]
     force: bool,
+}
+
+/// A file's rows, as JSON objects.
+#[derive(Default)]
+struct Rows {
+    objects: Vec<String>,
+    /// For messages: `line 17`.
+    labels: Vec<String>,
+    /// Of CSV, whose values are all texts.
+    delimiter: Option<u8>,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -73,7 +86,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::List => documents::list(&client.references(), "table", format).await,
         Command::Delete { name } => {
             let change = TableChange { name: &name, old: None, new: None, has_namesake_stream: false };
-            check(&client, &change, false, format).await?;
+            check(&change, &visible_queries(&client, &name, format).await?, false)?;
             documents::delete(&client.references().refuse_harm(true), "reference table", &name, format).await
         }
     }
@@ -82,44 +95,42 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
 impl Set {
     async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
         let name = &self.name;
-        let (objects, is_csv) = self.read()?;
+        let rows = self.read()?;
         let old = client.references().get(name).await?;
         let old_columns = old.as_ref().map(|old| ReferenceTable::decode_schema(&old.body).unwrap_or_default());
-        let (table, body) = self
-            .table(&objects, is_csv, old_columns.clone().unwrap_or_default())
-            .map_err(|reason| Failure::usage(format!("{}: {reason}", self.file.display())))?;
+        let columns = self.columns(&rows, &old_columns.clone().unwrap_or_default());
+        let columns = columns.map_err(|reason| self.unusable(&reason))?;
+        let (table, body) = self.table(&rows, &columns.schema)?;
         let has_namesake_stream = old.is_none() && client.list_shards(name).await.is_ok();
         let change = TableChange { name, old: old_columns, new: Some(table.schema.clone()), has_namesake_stream };
-        check(client, &change, self.force, format).await?;
-        for column in self.numbers_as_text(&table) {
-            let advice = "correct its values, or give --null or --schema";
-            print_warning(
-                &format!("{column:?} is text, so that '9' > '10', but looks like numbers or times: {advice}"),
-                format,
-            );
+        let queries = visible_queries(client, name, format).await?;
+        check(&change, &queries, self.force)?;
+        if !self.force {
+            columns.retyped.iter().try_for_each(|retyped| check_retyped(&change, retyped, &queries))?;
         }
+        self.warn(&columns, &table, format);
+        let count = rows.objects.len();
         let version = documents::replace(&client.references().refuse_harm(!self.force), name, old, body).await?;
-        let line = format!(
-            "Stored version {version} of {name}, with {}: {}",
-            counted(objects.len() as u64, "row"),
-            table.schema
-        );
+        let line =
+            format!("Stored version {version} of {name}, with {}: {}", counted(count as u64, "row"), table.schema);
         Ok(print_result(
             format,
             &line,
-            json!({ "name": name, "version": version, "rows": objects.len(), "columns": table.schema.to_string() }),
+            json!({ "name": name, "version": version, "rows": count, "columns": table.schema.to_string() }),
         )?)
     }
 
-    /// The rows as JSON objects, and whether their values are the texts of CSV.
-    fn read(&self) -> Result<(Vec<String>, bool), Failure> {
+    fn read(&self) -> Result<Rows, Failure> {
         let failed = |error| Failure::usage(format!("can't read {}: {error}", self.file.display()));
         let file = BufReader::new(documents::open(&self.file).map_err(failed)?);
         let (options, text) =
             TextOptions::for_table(file, self.encoding, self.delimiter, self.skip_lines).map_err(failed)?;
-        let mut objects = Vec::new();
+        if self.notation.decimal_mark().is_some() && !options.is_csv() {
+            return Err(Failure::usage("--decimal-comma and --decimal-point apply only to CSV"));
+        }
+        let mut rows = Rows::default();
         let mut bytes = 0;
-        options.read(text, &Keys::Position, &mut |item| {
+        let summary = options.read(text, &Keys::Position, &mut |item| {
             bytes += item.data.len();
             if bytes > REFERENCE_BYTES_MAX {
                 return Err(Failure::usage(format!(
@@ -127,10 +138,11 @@ impl Set {
                     REFERENCE_BYTES_MAX >> 20
                 )));
             }
-            objects.push(self.with_nulls(&String::from_utf8_lossy(&item.data)));
+            rows.objects.push(self.with_nulls(&String::from_utf8_lossy(&item.data)));
+            rows.labels.push(item.label);
             Ok(())
         })?;
-        Ok((objects, options.is_csv()))
+        Ok(Rows { delimiter: summary.delimiter, ..rows })
     }
 
     fn with_nulls(&self, object: &str) -> String {
@@ -144,57 +156,76 @@ impl Set {
         )
     }
 
-    /// Also finds those with units and separators, as spreadsheets save them.
-    fn numbers_as_text(&self, table: &ReferenceTable) -> Vec<String> {
-        let is_given = |name: &str| self.schema.as_ref().is_some_and(|given| given.position(name).is_some());
-        let texts = table
-            .schema
-            .fields
-            .iter()
-            .filter(|field| field.data_type == Type::Scalar(Scalar::String) && !is_given(&field.name));
-        let mut tallies = BTreeMap::from_iter(texts.map(|field| (field.name.clone(), TextTally::default())));
-        for (name, value) in table.lines.lines().flat_map(|line| members(line).unwrap_or_default()) {
-            if let Some((tally, text)) = tallies.get_mut(&*name).zip(string(value)) {
-                tally.add_text(&text.replace(|mark| ",'$€£%()−".contains(mark), ""));
-            }
+    fn columns(&self, rows: &Rows, before: &Schema) -> Result<Columns, String> {
+        if rows.objects.is_empty() {
+            let schema = self.schema.clone().ok_or("it has no rows: for an empty table, give --schema")?;
+            return Ok(Columns { schema, retyped: Vec::new(), warnings: Vec::new() });
         }
-        tallies.retain(|_, tally| tally.warning(&[]).is_some());
-        tallies.into_keys().collect()
+        let mut proposal = Proposal::with_decimal_mark(self.notation.decimal_mark());
+        rows.objects.iter().try_for_each(|object| proposal.observe(object, rows.delimiter.is_some()))?;
+        let columns = Columns::new(&proposal, &self.schema.clone().unwrap_or_default(), before)?;
+        let mut names =
+            rows.objects.iter().flat_map(|object| members(object).unwrap_or_default()).map(|(name, _)| name);
+        // Data frames write their index without a name.
+        match names.find(|name| !name.is_empty() && columns.schema.position(name).is_none()) {
+            Some(name) => Err(format!("{name:.40?} can't be a column's name, or there are too many")),
+            None => Ok(columns),
+        }
     }
 
-    /// A column keeps its type, so that queries keep working. Also returns the stored form.
-    fn table(&self, objects: &[String], is_csv: bool, before: Schema) -> Result<(ReferenceTable, Vec<u8>), String> {
-        let mut proposal = Proposal::default();
-        let given = self.schema.clone().unwrap_or_default();
-        objects.iter().try_for_each(|object| proposal.observe(object, is_csv))?;
-        let mut schema = if objects.is_empty() {
-            self.schema.clone().ok_or("it has no rows: for an empty table, give --schema")?
-        } else {
-            proposal.schema()
-        };
-        if let Some(field) = given.fields.iter().find(|field| schema.position(&field.name).is_none()) {
-            return Err(format!("it has no column {:?}", field.name));
-        }
-        for field in before.fields.into_iter().chain(given.fields) {
-            if let Some(index) = schema.position(&field.name) {
-                schema.fields[index].data_type = field.data_type;
-            }
-        }
-        let mut names = objects.iter().flat_map(|object| members(object).unwrap_or_default()).map(|(name, _)| name);
-        // Data frames write their index without a name.
-        if let Some(name) = names.find(|name| !name.is_empty() && schema.position(name).is_none()) {
-            return Err(format!("{name:.40?} can't be a column's name, or there are too many"));
-        }
-        let table = ReferenceTable::new(schema, objects.iter().map(String::as_str));
-        let body = table.map_err(|reason| format!("{reason}; --schema gives another type"))?.encode();
+    /// Also returns the stored form.
+    fn table(&self, rows: &Rows, schema: &Schema) -> Result<(ReferenceTable, Vec<u8>), Failure> {
+        let unusable = |reason: String| self.unusable(&reason);
+        let mut typing = Typing::new(schema, &[], &self.notation, rows.delimiter).map_err(unusable)?;
+        let typed = typing.table(&rows.objects).map_err(|(index, refusal)| {
+            let reason = format!("{}: {}", rows.labels[index], refusal.reason);
+            self.unusable(&reason).hint(format!("{} --schema gives another type.", refusal.hint))
+        })?;
+        let body = ReferenceTable::new(schema.clone(), typed.iter().map(String::as_str)).map_err(unusable)?.encode();
         // Decoding applies the reader's limit.
-        Ok((ReferenceTable::decode(&body)?, body))
+        Ok((ReferenceTable::decode(&body).map_err(unusable)?, body))
+    }
+
+    fn unusable(&self, reason: &str) -> Failure {
+        Failure::usage(format!("{}: {reason}", self.file.display()))
+    }
+
+    fn warn(&self, columns: &Columns, table: &ReferenceTable, format: Format) {
+        for retyped in &columns.retyped {
+            print_warning(&format!("{}: {} converts it", retyped.change(), retyped.converting_option()), format);
+        }
+        for warning in &columns.warnings {
+            print_warning(warning, format);
+        }
+        for column in columns::numbers_as_text(table, &self.schema.clone().unwrap_or_default()) {
+            let advice =
+                "correct its values, or give --schema, --null, --time-format, --decimal-comma or --decimal-point";
+            print_warning(
+                &format!("{column:?} is text, so that '9' > '10', but looks like numbers or times: {advice}"),
+                format,
+            );
+        }
+    }
+}
+
+/// A query that compares or adds the column's values would fail with text, or order it otherwise.
+fn check_retyped(change: &TableChange<'_>, retyped: &Retyped, queries: &[(String, Query)]) -> Result<(), Failure> {
+    let mut remaining = change.old.clone().unwrap_or_default();
+    remaining.fields.retain(|field| !field.name.eq_ignore_ascii_case(&retyped.name));
+    let dropping =
+        TableChange { name: change.name, old: change.old.clone(), new: Some(remaining), has_namesake_stream: false };
+    match dropping.harms(queries).first() {
+        Some(Harm::ColumnInUse { query, .. }) => {
+            let hint = format!("--force stores it as text, and {} converts it.", retyped.converting_option());
+            Err(Failure::new(Exit::Refused, format!("{}, but query {query} names it", retyped.change())).hint(hint))
+        }
+        _ => Ok(()),
     }
 }
 
 /// Words the first harm that the caller can see. The node checks again, with all queries, unless it is of 0.2.0.
-async fn check(client: &Client, change: &TableChange<'_>, force: bool, format: Format) -> Result<(), Failure> {
-    for harm in change.harms(&visible_queries(client, change.name, format).await?) {
+fn check(change: &TableChange<'_>, queries: &[(String, Query)], force: bool) -> Result<(), Failure> {
+    for harm in change.harms(queries) {
         let refusal = Failure::new(Exit::Refused, harm.to_string());
         match harm {
             Harm::ColumnInUse { .. } if force => {}
