@@ -66,6 +66,12 @@ pub struct Flags {
     /// The environment variable with that token
     #[arg(long, value_name = "VARIABLE")]
     token_env: Option<String>,
+    /// A file with the secret that signs the webhook's requests by Standard Webhooks: whsec_BASE64, or two during a rotation
+    #[arg(long, value_name = "FILE", conflicts_with = "signing_secret_env")]
+    signing_secret_file: Option<PathBuf>,
+    /// The environment variable with that secret
+    #[arg(long, value_name = "VARIABLE")]
+    signing_secret_env: Option<String>,
     /// Pass only records that match a Lambda filter pattern; repeat it for alternatives. Replaces earlier filters
     #[arg(long, value_name = "PATTERN")]
     filter: Option<Vec<String>>,
@@ -117,6 +123,7 @@ impl Settings for Flags {
 
     const RESETS: &'static [(&'static str, Reset<Trigger>)] = &[
         ("token", |spec| matches!(spec.handler, Some(Handler::Webhook(_)))),
+        ("signing-secret", |spec| std::mem::take(&mut spec.signed)),
         ("filter", |spec| clear(&mut spec.filters)),
         ("batch-size", |spec| clear(&mut spec.batch_size)),
         ("window", |spec| clear(&mut spec.window_ms)),
@@ -139,6 +146,8 @@ impl Settings for Flags {
     fn apply(&self, spec: &mut Trigger) -> Result<(), Failure> {
         set(&mut spec.handler, &self.function.clone().map(Handler::Function));
         set(&mut spec.handler, &self.webhook.clone().map(Handler::Webhook));
+        let has_signing_secret = self.signing_secret_file.is_some() || self.signing_secret_env.is_some();
+        spec.signed = matches!(spec.handler, Some(Handler::Webhook(_))) && (spec.signed || has_signing_secret);
         set(&mut spec.filters, &self.filter);
         set(&mut spec.batch_size, &self.batch_size);
         set(&mut spec.window_ms, &self.window);
@@ -152,6 +161,9 @@ impl Settings for Flags {
     }
 
     fn secrets(&self) -> Vec<Source<'_>> {
-        vec![Source { stem: "token", file: &self.token_file, variable: &self.token_env }]
+        vec![
+            Source { stem: "token", file: &self.token_file, variable: &self.token_env },
+            Source { stem: "signing-secret", file: &self.signing_secret_file, variable: &self.signing_secret_env },
+        ]
     }
 }

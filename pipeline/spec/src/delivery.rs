@@ -2,18 +2,27 @@
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
+use std::ops::RangeInclusive;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use braid_stream::Level;
 use braid_stream::limits::TIME_MS_MAX;
 
 use crate::document::{declaration, keeps_framing};
 use crate::kind::{columns, function_name, require, sized, start, stream_name, unchanged, url, within};
+use crate::postgres::identifier;
 use crate::prefix::Prefix;
 use crate::schema::check_name;
 use crate::{
     Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Rotation, Spec, SpecError,
-    Transform, Uses, limits, secret,
+    Transform, Upsert, Uses, limits, secret,
 };
+
+/// From the specification of Standard Webhooks.
+const SIGNING_KEY_BYTES: RangeInclusive<usize> = 24..=64;
+/// The new key and the old one, during a rotation.
+const SIGNING_KEYS_MAX: usize = 2;
 
 impl Spec for Delivery {
     const KIND: &'static str = "delivery";
@@ -84,6 +93,11 @@ impl Spec for Delivery {
         unchanged("split", &self.split, &old.split)?;
         keeps_framing(&self.declared, &old.declared)?;
         unchanged("upsert", self.upsert_key(), old.upsert_key())?;
+        if let (Some(new), Some(old)) = (&self.upsert, &old.upsert) {
+            // These two decide what the versions at the destination mean.
+            unchanged("version_column", &new.version_column, &old.version_column)?;
+            unchanged("delete_older", new.delete_older, old.delete_older)?;
+        }
         unchanged("copy", self.copied_source(), old.copied_source())?;
         let is_next = self.pass().checked_sub(old.pass()) == Some(1);
         require("reset", self.reset == old.reset || is_next, "its pass must grow by one")?;
@@ -116,6 +130,11 @@ impl Delivery {
     }
 
     pub(crate) fn level(&self) -> Level {
+        let is_signed = matches!(&self.destination, Some(Destination::Http(http)) if http.signed);
+        let has_version_column = self.upsert.as_ref().is_some_and(|upsert| !upsert.version_column.is_empty());
+        if is_signed || has_version_column {
+            return Level::ALERTS;
+        }
         let sets_oauth =
             self.iceberg().is_some_and(|(_, table)| !table.oauth_url.is_empty() || !table.oauth_scope.is_empty());
         if self.copy.is_some() || !self.source_table.is_empty() || self.accepted_failures_ms > 0 || sets_oauth {
@@ -137,10 +156,12 @@ impl Delivery {
                 require("upsert", table.column.is_empty(), "needs a column for each field")?
             }
             Some(Destination::OpenSearch(index)) => {
+                require("version_column", upsert.version_column.is_empty(), "applies only to PostgreSQL")?;
                 require("upsert", index.rotation() == Rotation::None, "needs one index, without rotation")?
             }
             _ => return Err(SpecError::new("upsert", "applies only to PostgreSQL and OpenSearch")),
         }
+        upsert.check_version()?;
         within("upsert", upsert.key.len(), 1..=limits::KEY_FIELDS_MAX)?;
         require("upsert", BTreeSet::from_iter(&upsert.key).len() == upsert.key.len(), "names a field twice")?;
         upsert.key.iter().try_for_each(|name| check_name(name)).map_err(|reason| SpecError::new("upsert", reason))
@@ -153,6 +174,17 @@ impl Delivery {
         let supplied = !prefix.is_some_and(Prefix::uses_function) || self.transform.is_some();
         require("prefix", supplied, "!{partitionKeyFromLambda:NAME} needs a function")?;
         require("prefix", !prefix.is_some_and(Prefix::uses_error_type), ERROR_TYPE)
+    }
+}
+
+impl Upsert {
+    fn check_version(&self) -> Result<(), SpecError> {
+        identifier("version_column", &self.version_column)?;
+        if self.version_column.is_empty() {
+            return require("delete_older", !self.delete_older, "needs a version column");
+        }
+        let has_effect = self.delete_older || !self.key.contains(&self.version_column);
+        require("version_column", has_effect, "is in the key, so all records of a key have the same version")
     }
 }
 
@@ -247,11 +279,27 @@ impl OpenSearch {
 }
 
 impl Http {
+    /// Decodes the value of [`secret::SIGNING_SECRET`]: one or two keys, separated by a space. The error does not repeat it.
+    pub fn signing_keys(secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
+        let decode = |text: &str| {
+            let key = BASE64_STANDARD.decode(text.strip_prefix("whsec_")?).ok()?;
+            SIGNING_KEY_BYTES.contains(&key.len()).then_some(key)
+        };
+        match secret.split_whitespace().map(decode).collect::<Option<Vec<_>>>() {
+            Some(keys) if keys.len() > SIGNING_KEYS_MAX => Err("has more than two keys"),
+            Some(keys) if !keys.is_empty() => Ok(keys),
+            _ => Err("must be whsec_ and the Base64 of 24 to 64 random bytes"),
+        }
+    }
+
     fn check(&self, uses: &mut Uses) -> Result<(), SpecError> {
         within("attributes", self.attributes.len(), 0..=limits::ATTRIBUTES_MAX)?;
         require("attributes", !self.attributes.contains_key(""), "a name is empty")?;
         uses.targets.push(url("url", &self.url, &["https", "http"])?.into());
         uses.secrets.push(secret::TOKEN);
+        if self.signed {
+            uses.secrets.push(secret::SIGNING_SECRET);
+        }
         Ok(())
     }
 }

@@ -22,13 +22,17 @@ impl Spec for Trigger {
         for filter in &self.filters {
             Pattern::parse(filter)?;
         }
-        let (function, targets, secrets) = match &self.handler {
+        let (function, targets, mut secrets) = match &self.handler {
             Some(Handler::Function(name)) => (Some(function_name(name)?), Vec::new(), Vec::new()),
             Some(Handler::Webhook(text)) => {
                 (None, vec![url("webhook", text, &["https", "http"])?.into()], vec![secret::TOKEN])
             }
             None => return Err(SpecError::new("handler", "give a function or a webhook")),
         };
+        if self.signed {
+            require("signed", function.is_none(), "applies only to a webhook")?;
+            secrets.push(secret::SIGNING_SECRET);
+        }
         let source = stream_name("stream", &self.stream)?;
         require("dead_letter_stream", self.dead_letter_stream != self.stream, "must not be the source")?;
         let named = Some(&self.dead_letter_stream).filter(|name| !name.is_empty());
@@ -58,6 +62,9 @@ impl Spec for Trigger {
 
 impl Trigger {
     pub(crate) fn level(&self) -> Level {
+        if self.signed {
+            return Level::ALERTS;
+        }
         if self.starts_at_timestamp { Level::SOURCES } else { Level::RESOURCES }
     }
 }

@@ -122,6 +122,7 @@ impl DeliveryOptions {
         ("s3-key", |spec| buckets(spec).iter().any(Option::is_some)),
         ("password", |spec| postgres(spec).is_some() || search(spec).is_some()),
         ("token", |spec| http(spec).is_some() || iceberg(spec).is_some()),
+        ("signing-secret", |spec| http(spec).is_some_and(|http| std::mem::take(&mut http.signed))),
         ("table-schema", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.schema))),
         ("column", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.column))),
         ("rotation", |spec| search(spec).is_some_and(|search| clear(&mut search.rotation))),

@@ -15,6 +15,12 @@ pub struct TableFlags {
     /// Keep only the newest record of each key, and apply a source's changes; for OpenSearch, the key is the document id
     #[arg(long, visible_alias = "document-id", value_name = "FIELDS", value_delimiter = ',')]
     upsert: Option<Vec<String>>,
+    /// With --upsert in PostgreSQL: a key's newest record is the one with the highest number or time in this column [default: the last to arrive]
+    #[arg(long, value_name = "COLUMN", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    version_column: Option<String>,
+    /// Keep only the rows with the highest --version-column of all keys, such as those of a query's last window
+    #[arg(long)]
+    delete_older: bool,
     /// With --upsert or Iceberg: take only the changes of this table [default for --upsert: the source's only table, or the one of the same name]
     #[arg(long, value_name = "SCHEMA.TABLE")]
     source_table: Option<String>,
@@ -30,6 +36,13 @@ impl TableFlags {
     pub fn apply(&self, spec: &mut Delivery) -> Result<(), OptionsError> {
         if let Some(key) = &self.upsert {
             spec.upsert.get_or_insert_default().key = key.iter().map(|field| field.trim().to_owned()).collect();
+        }
+        if let Some(upsert) = &mut spec.upsert {
+            set(&mut upsert.version_column, &self.version_column);
+            upsert.delete_older |= self.delete_older;
+        } else {
+            let given = [("version-column", self.version_column.is_some()), ("delete-older", self.delete_older)];
+            refuse(&given, "a delivery with --upsert")?;
         }
         if iceberg(spec).is_some() {
             set(&mut spec.source_table, &self.source_table);

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use braid_admin::options::destination::http;
 use braid_admin::options::{DeliveryOptions, Reset};
 use braid_client::Client;
 use braid_pipeline::Delivery;
@@ -42,6 +43,12 @@ struct SecretFlags {
     /// The environment variable with that key
     #[arg(long, value_name = "VARIABLE")]
     token_env: Option<String>,
+    /// A file with the secret that signs HTTP requests by Standard Webhooks: whsec_BASE64, or two during a rotation
+    #[arg(long, value_name = "FILE", conflicts_with = "signing_secret_env")]
+    signing_secret_file: Option<PathBuf>,
+    /// The environment variable with that secret
+    #[arg(long, value_name = "VARIABLE")]
+    signing_secret_env: Option<String>,
     /// A file with the catalog's OAuth credentials, CLIENT_ID:SECRET
     #[arg(long, value_name = "FILE", conflicts_with_all = ["oauth_env", "token_file", "token_env"])]
     oauth_file: Option<PathBuf>,
@@ -57,7 +64,11 @@ impl Settings for Flags {
     const FLAGS: &'static [(&'static str, &'static str)] = DeliveryOptions::FLAGS;
 
     fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
-        Ok(self.options.apply(spec)?)
+        self.options.apply(spec)?;
+        if let Some(http) = http(spec) {
+            http.signed |= self.secrets.signing_secret_file.is_some() || self.secrets.signing_secret_env.is_some();
+        }
+        Ok(())
     }
 
     async fn resolve(&self, spec: &mut Delivery, client: &Client, is_new: bool) -> Result<(), Failure> {
@@ -77,6 +88,7 @@ impl Settings for Flags {
             Source { stem: "s3-key", file: &flags.s3_key_file, variable: &flags.s3_key_env },
             Source { stem: "password", file: &flags.password_file, variable: &flags.password_env },
             Source { stem: "token", file: &flags.token_file, variable: &flags.token_env },
+            Source { stem: "signing-secret", file: &flags.signing_secret_file, variable: &flags.signing_secret_env },
             Source { stem: "oauth", file: &flags.oauth_file, variable: &flags.oauth_env },
         ]
     }

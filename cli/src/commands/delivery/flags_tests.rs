@@ -36,7 +36,7 @@ fn example(flag: &str) -> &'static str {
         "rotation" => "week",
         "backup-to" | "errors-to" => "file:///copy",
         "attribute" | "backup-option" | "errors-option" => "format=raw",
-        "drops" | "gzip" | "short-names" | "keep-partition-columns" | "keep-slashes" => "",
+        "delete-older" | "drops" | "gzip" | "short-names" | "keep-partition-columns" | "keep-slashes" => "",
         _ => "x",
     }
 }
@@ -63,7 +63,8 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
                 Err(message) => assert!(message.starts_with(&format!("--{flag}")), "{flag}: {message}"),
                 Ok(changed) => {
                     assert_ne!(changed, base, "{destination} ignores --{flag}");
-                    let is_permanent = flag == "upsert" || (flag == "partition-by" && base.iceberg().is_some());
+                    let is_permanent = ["upsert", "version-column"].contains(&flag)
+                        || (flag == "partition-by" && base.iceberg().is_some());
                     if !is_permanent && !destination.contains(&format!("--{flag} ")) {
                         assert_eq!(updated(&changed, &format!("--unset {flag}")).unwrap(), base, "{flag}");
                     }
@@ -124,6 +125,9 @@ fn a_mistake_names_its_flag_and_no_secret() {
         ("--to postgres://u@db.example/d", "--table: is missing"),
         ("--to postgres://u@db.example/d --table t --password-env hunter2", "--password-env: no variable"),
         ("--to file:///lake --token-env PATH", "--token-env: does not apply"),
+        ("--to postgres://u@db.example/d --table t --version-column ts", "--version-column applies only"),
+        ("--to postgres://u@db.example/d --table t --upsert id --delete-older", "--delete-older: needs a version"),
+        ("--to opensearch+http://search.example/i --upsert id --version-column ts", "--version-column: applies only"),
         ("--to file:///lake --every 1h", "--every: must be 0 to 900000"),
         ("--to file:///lake --backup-to file:///raw --backup-option size=1", "--backup-option: unexpected"),
     ] {

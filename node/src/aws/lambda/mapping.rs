@@ -72,6 +72,7 @@ pub fn create(request: &Member, home: &Home) -> Result<Trigger, Fault> {
 pub fn update(request: &Member, home: &Home, mut spec: Trigger) -> Result<Trigger, Fault> {
     if let Some(name) = request.get("FunctionName").text(1..=256)? {
         spec.handler = Some(Handler::Function(function_name(name)?));
+        spec.signed = false;
     }
     let count = |name, most: u32| Ok::<_, Fault>(request.get(name).integer(1..=most.into())?.map(|count| count as u32));
     spec.batch_size = count("BatchSize", limits::EVENT_RECORDS_MAX)?.or(spec.batch_size);

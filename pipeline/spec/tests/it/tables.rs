@@ -61,7 +61,7 @@ fn specs_keep_their_bytes() {
     };
     let golden = b"\x8a\x02\x0e\n\x01p\x10\x01\x1a\x01c\"\x01t*\x01w";
     assert_eq!(Files { iceberg: Some(table.into()), ..Files::default() }.encode_to_vec(), golden);
-    let upsert = Some(Upsert { key: vec!["k".into()], source_table: "t".into() });
+    let upsert = Some(Upsert { key: vec!["k".into()], source_table: "t".into(), ..Upsert::default() });
     let keyed = Delivery { upsert, reset: Some(Reset { pass: 1, to_ms: 2 }), ..Delivery::default() };
     assert_eq!(keyed.encode_to_vec(), b"\xa2\x03\x06\n\x01k\x12\x01t\xaa\x03\x04\x08\x01\x10\x02");
     assert_eq!(Trigger { starts_at_timestamp: true, ..Trigger::default() }.encode_to_vec(), b"\x88\x01\x01");

@@ -55,7 +55,7 @@ fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Resu
 fn postgres(context: &Context, spec: &Delivery, table: &Postgres) -> Result<DataOutput, Stall> {
     let sink = match &spec.copy {
         Some(copy) => sinks::postgres::open_copy(context, table, copy)?,
-        None => sinks::postgres::open(context, table, spec.upsert_key())?,
+        None => sinks::postgres::open(context, table, spec.upsert.as_ref())?,
     };
     let mut companions: Vec<Arc<dyn Companion>> = vec![Arc::new(GapReload(sink.clone()))];
     if spec.copy.is_some() {

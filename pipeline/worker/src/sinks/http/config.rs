@@ -9,6 +9,7 @@ use serde_json::json;
 use url::Url;
 
 use crate::context::Context;
+use crate::sinks::signing::Signer;
 use crate::stall::Stall;
 
 /// From Firehose's contract.
@@ -20,6 +21,7 @@ pub struct Config {
     pub origin: String,
     pub headers: HeaderMap,
     pub gzip: bool,
+    pub signer: Option<Signer>,
     pub timeout: Duration,
 }
 
@@ -41,7 +43,8 @@ impl Config {
             headers.insert("x-amz-firehose-access-key", key);
         }
         let origin = url.origin().ascii_serialization();
-        Ok(Config { url, origin, headers, gzip: spec.gzip, timeout: RESPONSE_TIMEOUT })
+        let signer = Signer::new(context, spec.signed)?;
+        Ok(Config { url, origin, headers, gzip: spec.gzip, signer, timeout: RESPONSE_TIMEOUT })
     }
 }
 

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use braid_env::time::wall_ms;
 use braid_pipeline::{Http, secret};
-use http::StatusCode;
+use bytes::Bytes;
 use http::header::CONTENT_TYPE;
+use http::{HeaderMap, StatusCode};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -20,6 +21,7 @@ use crate::batch::{Batch, Rejection, Row};
 use crate::context::Context;
 use crate::egress::{CONNECT_TIMEOUT, read_body};
 use crate::sinks::requests::{chunks, excerpt};
+use crate::sinks::signing::Signer;
 use crate::sinks::{Prepared, Sink};
 use crate::stall::Stall;
 
@@ -105,8 +107,9 @@ impl HttpSink {
         };
         let records: Vec<_> = rows.iter().map(|row| row.data.clone()).collect();
         let (body_id, gzip) = (id.clone(), config.gzip);
-        let body = worker.compute(move || protocol::request_body(&body_id, wall_ms(), &records, gzip)).await;
-        let request = worker.egress.http.post(config.url.clone()).headers(config.headers.clone());
+        let signer = config.signer.clone();
+        let (signature, body) = worker.compute(move || encode(&body_id, &records, gzip, signer.as_ref())).await;
+        let request = worker.egress.http.post(config.url.clone()).headers(config.headers.clone()).headers(signature);
         let request = request.header("x-amz-firehose-request-id", &id).timeout(config.timeout).body(body);
         let response = request.send().await.map_err(|error| self.no_response(error))?;
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
@@ -142,6 +145,19 @@ impl HttpSink {
     fn no_response(&self, error: reqwest::Error) -> Stall {
         Stall::caused_by(format!("no response from {}", self.config.origin), &error.without_url())
     }
+}
+
+/// Returns the signature's headers, and the body. The signature covers the JSON before its compression, because the libraries
+/// of Standard Webhooks verify only text.
+fn encode(id: &str, records: &[Bytes], gzip: bool, signer: Option<&Signer>) -> (HeaderMap, Vec<u8>) {
+    let now_ms = wall_ms();
+    let body = protocol::request_body(id, now_ms, records, gzip);
+    let signature = match signer {
+        Some(signer) if gzip => signer.headers(id, &protocol::request_body(id, now_ms, records, false)),
+        Some(signer) => signer.headers(id, &body),
+        None => HeaderMap::new(),
+    };
+    (signature, body)
 }
 
 fn too_large(row: &Row) -> Rejection {

@@ -21,7 +21,7 @@ const FIND: &str = "
 impl PostgresSink {
     /// Begins a transaction in which both exist, as far as the spec asks for them.
     pub(super) async fn session(&self) -> Result<Session, Stall> {
-        let (creates, upserts) = (!self.spec.create_table.is_empty(), !self.key.is_empty());
+        let (creates, upserts) = (!self.spec.create_table.is_empty(), !self.upsert.key.is_empty());
         loop {
             let session = self.pool.begin().await?;
             if self.copy.is_some() {
@@ -61,7 +61,7 @@ impl PostgresSink {
             session.query("SELECT $1::regtype::text", &[data_type]).await?;
             definitions.push(format!("{} {data_type}", quote(name)));
         }
-        let key = Vec::from_iter(self.key.iter().map(|name| quote(name))).join(", ");
+        let key = Vec::from_iter(self.upsert.key.iter().map(|name| quote(name))).join(", ");
         definitions.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
         create(session, &name, &definitions.join(", ")).await
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use braid_pipeline::{Loaded, Postgres};
+use braid_pipeline::{Loaded, Postgres, Upsert};
 
 use super::copy;
 use super::database::{self, DatabaseCopy, TableState};
@@ -27,9 +27,9 @@ const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// A receipt is this byte and the schema of the positions, because an update of the spec may name another schema.
 const RECEIPT_VERSION: u8 = 1;
 
-/// With a `key`, rows are upserted.
-pub fn open(context: &Context, spec: &Postgres, key: &[String]) -> Result<Arc<PostgresSink>, Stall> {
-    PostgresSink::new(context, spec, key, None)
+/// Without `upsert`, rows are appended.
+pub fn open(context: &Context, spec: &Postgres, upsert: Option<&Upsert>) -> Result<Arc<PostgresSink>, Stall> {
+    PostgresSink::new(context, spec, upsert.cloned().unwrap_or_default(), None)
 }
 
 /// For all tables of a source.
@@ -38,7 +38,7 @@ pub fn open_copy(
     spec: &Postgres,
     copy: &braid_pipeline::DatabaseCopy,
 ) -> Result<Arc<PostgresSink>, Stall> {
-    PostgresSink::new(context, spec, &[], Some(DatabaseCopy::new(context, copy)))
+    PostgresSink::new(context, spec, Upsert::default(), Some(DatabaseCopy::new(context, copy)))
 }
 
 /// What a transaction writes to.
@@ -51,7 +51,8 @@ pub(super) enum Target<'a> {
 pub struct PostgresSink {
     pub(super) context: Context,
     pub(super) spec: Postgres,
-    pub(super) key: Vec<String>,
+    /// Its key is empty if rows are appended.
+    pub(super) upsert: Upsert,
     pub(super) copy: Option<DatabaseCopy>,
     /// `HOST:PORT/NAME`. Its hash is stored, so another user or `sslmode` names the same database.
     database: String,
@@ -64,7 +65,7 @@ impl Sink for PostgresSink {
         let session = self.session().await?;
         let target = self.lock_target(&session).await?;
         match &target {
-            Target::Table(table) if self.key.is_empty() => copy::check(&session, table).await?,
+            Target::Table(table) if self.upsert.key.is_empty() => copy::check(&session, table).await?,
             Target::Table(table) => Upserter::new(self, &session, table)?.check().await?,
             Target::Database(copy) => _ = copy.states(&session).await?,
         }
@@ -144,20 +145,13 @@ impl PostgresSink {
     fn new(
         context: &Context,
         spec: &Postgres,
-        key: &[String],
+        upsert: Upsert,
         copy: Option<DatabaseCopy>,
     ) -> Result<Arc<PostgresSink>, Stall> {
-        let is_serial = copy.is_some() || !key.is_empty();
+        let is_serial = copy.is_some() || !upsert.key.is_empty();
         let pool = Pool::open(context, &spec.url, if is_serial { SERIAL_CONNECTIONS_MAX } else { CONNECTIONS_MAX })?;
         let database = format!("{}/{}", pool.config().address, pool.config().client.get_dbname().unwrap_or_default());
-        Ok(Arc::new(PostgresSink {
-            context: context.clone(),
-            spec: spec.clone(),
-            key: key.to_vec(),
-            copy,
-            database,
-            pool,
-        }))
+        Ok(Arc::new(PostgresSink { context: context.clone(), spec: spec.clone(), upsert, copy, database, pool }))
     }
 
     /// Those of a database copy, by the tables' names.
@@ -235,7 +229,7 @@ impl PostgresSink {
         };
         let mut rejected = Vec::new();
         for rows in chunks(rows, CHUNK_ROWS_MAX, CHUNK_BYTES_MAX) {
-            if !self.key.is_empty() {
+            if !self.upsert.key.is_empty() {
                 rejected.extend(Upserter::new(self, session, table)?.write(rows).await?);
                 continue;
             }

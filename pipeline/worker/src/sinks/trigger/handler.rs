@@ -37,7 +37,7 @@ pub fn open(context: &Context, spec: &Trigger) -> Result<Box<dyn Handler>, Stall
             let arn = format!("arn:aws:lambda:{}:{}:function:{name}", context.region(), context.account());
             Ok(Box::new(FunctionHandler { function, name: name.clone(), arn, timeout }))
         }
-        Some(braid_pipeline::Handler::Webhook(url)) => Ok(Box::new(Webhook::new(context, url, timeout)?)),
+        Some(braid_pipeline::Handler::Webhook(url)) => Ok(Box::new(Webhook::new(context, url, timeout, spec.signed)?)),
         None => Err(Stall("the trigger has no handler".into())),
     }
 }

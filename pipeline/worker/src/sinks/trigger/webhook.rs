@@ -9,9 +9,11 @@ use async_trait::async_trait;
 use braid_pipeline::limits::PAYLOAD_BYTES_MAX;
 use braid_pipeline::secret;
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Full};
+use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use url::Url;
 
@@ -19,6 +21,7 @@ use super::handler::Handler;
 use crate::context::Context;
 use crate::egress::{self, CONNECT_TIMEOUT};
 use crate::functions::HandlerError;
+use crate::sinks::signing::Signer;
 use crate::stall::Stall;
 
 pub struct Webhook {
@@ -26,10 +29,13 @@ pub struct Webhook {
     url: Url,
     headers: HeaderMap,
     timeout: Duration,
+    signer: Option<Signer>,
+    /// Of the trigger.
+    uid: String,
 }
 
 impl Webhook {
-    pub fn new(context: &Context, url: &str, timeout: Duration) -> Result<Webhook, Stall> {
+    pub fn new(context: &Context, url: &str, timeout: Duration, is_signed: bool) -> Result<Webhook, Stall> {
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         if let Some(token) = context.secrets.get(secret::TOKEN) {
             let mut value = HeaderValue::try_from(format!("Bearer {token}"))
@@ -38,7 +44,21 @@ impl Webhook {
             headers.insert(AUTHORIZATION, value);
         }
         let egress = &context.worker.egress;
-        Ok(Webhook { client: egress.http.clone(), url: egress.allow(url)?, headers, timeout })
+        Ok(Webhook {
+            client: egress.http.clone(),
+            url: egress.allow(url)?,
+            headers,
+            timeout,
+            signer: Signer::new(context, is_signed)?,
+            uid: context.uid.clone(),
+        })
+    }
+
+    /// An event with the same records has the same id, in every attempt and on every worker.
+    fn signature(&self, event: &[u8]) -> HeaderMap {
+        let Some(signer) = &self.signer else { return HeaderMap::new() };
+        let hash = Sha256::new_with_prefix(&self.uid).chain_update(event).finalize();
+        signer.headers(&format!("msg_{}", HEXLOWER.encode(&hash[..16])), event)
     }
 
     fn address(&self) -> String {
@@ -53,6 +73,7 @@ impl Webhook {
     fn failure(&self, status: StatusCode) -> Result<HandlerError, Stall> {
         let advice = match status.as_u16() {
             300..=399 => ": redirects are not followed, so give the final URL",
+            401 | 403 if self.signer.is_some() => ": check the trigger's signing secret and token, and the clocks",
             401 | 403 => ": check the trigger's token",
             404 | 405 => ": check the trigger's URL",
             429 | 502..=504 => "",
@@ -71,7 +92,7 @@ impl Handler for Webhook {
     }
 
     async fn invoke(&self, event: Bytes) -> Result<Result<Bytes, HandlerError>, Stall> {
-        let request = self.client.post(self.url.clone()).timeout(self.timeout);
+        let request = self.client.post(self.url.clone()).timeout(self.timeout).headers(self.signature(&event));
         let request = request.headers(self.headers.clone()).header(CONTENT_LENGTH, event.len());
         // A timeout is the handler's fault only if the client got as far as sending the event.
         let sent = Arc::new(AtomicBool::new(false));

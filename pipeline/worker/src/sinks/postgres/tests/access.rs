@@ -56,7 +56,8 @@ async fn the_check_changes_nothing_and_names_what_is_wrong() {
     database.spec.table = "absent".into();
     expect_refusal(&database, r#"CREATE TABLE "absent" ("record" jsonb)"#).await;
     assert!(
-        open(&testing::context(Config::default()), &database.spec, &[]).is_err_and(|stall| stall.0.contains("`hosts`"))
+        open(&testing::context(Config::default()), &database.spec, None)
+            .is_err_and(|stall| stall.0.contains("`hosts`"))
     );
 }
 

@@ -69,7 +69,7 @@ impl Database {
 #[tokio::test]
 async fn a_gap_is_recorded_once_and_holds_the_shard_back_until_it_is_loaded() {
     let database = Database::new("id bigint").await;
-    let sink = open(&database.context, &database.spec, &[]).unwrap();
+    let sink = open(&database.context, &database.spec, None).unwrap();
     let claim = deliver_after(&database, 0..10, None).await;
     database.back_up().await;
     let claim = deliver_after(&database, 10..20, claim).await;
@@ -120,7 +120,7 @@ async fn a_copy_under_another_address_is_behind_and_another_table_or_schema_is_n
 #[tokio::test]
 async fn without_any_position_a_gap_is_certain_only_in_an_empty_table() {
     let database = Database::new("id bigint").await;
-    let sink = open(&database.context, &database.spec, &[]).unwrap();
+    let sink = open(&database.context, &database.spec, None).unwrap();
     let claim = deliver_after(&database, 5..10, None).await;
     for (damage, unsure) in [
         ("DROP TABLE braid_positions", true),
@@ -139,7 +139,7 @@ async fn without_any_position_a_gap_is_certain_only_in_an_empty_table() {
 async fn gaps_and_the_names_of_databases_keep_their_formats() {
     let mut database = Database::new("id bigint").await;
     database.context.uid = "fedcba9876543210".into();
-    let sink = open(&database.context, &database.spec, &[]).unwrap();
+    let sink = open(&database.context, &database.spec, None).unwrap();
     let claim = deliver_after(&database, 0..10, None).await;
     database.execute("DELETE FROM braid_positions WHERE last_offset = 9").await;
     let gap = sink.record_gaps(&claims(claim)).await.unwrap().remove(0);
@@ -197,7 +197,7 @@ async fn a_batch_counts_as_published_only_once_the_synchronous_standby_has_it() 
     };
     assert_eq!(tokio::join!(recover(), standby_returns).0, Ok(Recovered::Published));
     server.command("promote");
-    let survivor = open(&database.context, &database.spec, &[]).unwrap();
+    let survivor = open(&database.context, &database.spec, None).unwrap();
     let session = survivor.pool.begin().await.unwrap();
     assert_eq!(session.query("SELECT FROM events", &[]).await.unwrap().len(), 6);
 }

@@ -74,7 +74,7 @@ impl Fixture for Database {
     const REJECTED: &'static str = r#"{"id":"x"}"#;
 
     fn sink(&self) -> Arc<dyn Sink> {
-        open(&self.context, &self.spec, &[]).unwrap()
+        open(&self.context, &self.spec, None).unwrap()
     }
 
     async fn ids(&self) -> Vec<u64> {

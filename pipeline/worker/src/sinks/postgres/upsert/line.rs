@@ -2,6 +2,7 @@
 
 use braid_schema::json;
 
+use super::order;
 use crate::batch::{Rejection, Row};
 use crate::change::{Change, Operation};
 use crate::sinks::postgres::STEP;
@@ -13,6 +14,8 @@ use crate::sinks::requests::excerpt;
 pub struct Line {
     pub row: Row,
     pub operation: Operation,
+    /// The part of `version` that comes from the version column. Empty without one.
+    pub order: String,
     pub version: String,
     /// One for each of the table's columns.
     pub cells: Vec<Cell>,
@@ -26,15 +29,20 @@ pub enum Cell {
 }
 
 impl Line {
-    /// `key` has the indexes of the key's columns.
-    pub fn new(table: &Table, key: &[usize], row: &Row) -> Result<Line, Box<Rejection>> {
+    /// `key` and `version_column` are indexes of the table's columns.
+    pub fn new(table: &Table, key: &[usize], version_column: Option<usize>, row: &Row) -> Result<Line, Box<Rejection>> {
         let change =
             Change::parse(row).map_err(|reason| row.reject(STEP, "Postgres.MalformedRecord", excerpt(&reason)))?;
         let names = key.iter().map(|index| &table.columns[*index].name);
         change.check_key(names).map_err(|reason| row.reject(STEP, "Postgres.KeyMismatch", excerpt(&reason)))?;
-        let cells =
-            cells(table, key, &change).map_err(|error| row.reject(STEP, error.code(), excerpt(&error.to_string())))?;
-        Ok(Line { row: row.clone(), operation: change.operation, version: change.version, cells })
+        let reject = |error: EncodeError| row.reject(STEP, error.code(), excerpt(&error.to_string()));
+        let cells = cells(table, key, version_column, &change).map_err(reject)?;
+        let order = match version_column {
+            Some(index) => order_by(&table.columns[index], &cells[index]).map_err(reject)?,
+            None => String::new(),
+        };
+        let version = format!("{order}{}", change.version);
+        Ok(Line { row: row.clone(), operation: change.operation, order, version, cells })
     }
 
     pub fn text(&self, column: usize) -> Option<&str> {
@@ -47,12 +55,26 @@ impl Line {
     }
 }
 
-fn cells(table: &Table, key: &[usize], change: &Change) -> Result<Vec<Cell>, EncodeError> {
+fn order_by(column: &Column, cell: &Cell) -> Result<String, EncodeError> {
+    let prefix = match cell {
+        Cell::Value(Some(text)) => order::prefix(column.kind, text),
+        _ => Err("is the version, and has no value"),
+    };
+    prefix.map_err(|reason| EncodeError::Value(column.name.clone(), reason))
+}
+
+fn cells(
+    table: &Table,
+    key: &[usize],
+    version_column: Option<usize>,
+    change: &Change,
+) -> Result<Vec<Cell>, EncodeError> {
     let mut cells = vec![Cell::Default; table.columns.len()];
     let mismatch = |index: usize, reason| EncodeError::Value(table.columns[index].name.clone(), reason);
     for (name, json) in &change.fields {
         let index = table.find(name);
-        if change.operation == Operation::Delete && index.is_none_or(|index| !key.contains(&index)) {
+        let is_needed_to_delete = index.is_some_and(|index| key.contains(&index) || version_column == Some(index));
+        if change.operation == Operation::Delete && !is_needed_to_delete {
             continue;
         }
         let index = index.ok_or_else(|| EncodeError::UnknownField(name.to_string()))?;

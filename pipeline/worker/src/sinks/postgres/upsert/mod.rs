@@ -4,6 +4,7 @@
 //! do: a truncation concerns all shards, and two shards may have the same key.
 
 mod line;
+mod order;
 mod register;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ pub struct Upserter<'a> {
     table: &'a Arc<Table>,
     /// The indexes of the key's columns.
     key: Vec<usize>,
+    version_column: Option<usize>,
     versions: String,
     /// The SQL literal of its rows in `versions`.
     delivery: String,
@@ -59,12 +61,10 @@ pub fn versions_table(schema: &str) -> String {
 
 impl<'a> Upserter<'a> {
     pub fn new(sink: &'a PostgresSink, session: &'a Session, table: &'a Arc<Table>) -> Result<Upserter<'a>, Stall> {
-        let find = |name: &String| {
-            table.find(name).ok_or_else(|| Stall(format!("--upsert: the table {} has no column {name:?}", table.name)))
-        };
-        let key = sink.key.iter().map(find).collect::<Result<_, _>>()?;
+        let key = sink.upsert.key.iter().map(|name| find_column(table, "upsert", name)).collect::<Result<_, _>>()?;
+        let version_column = find_version_column(table, &sink.upsert.version_column)?;
         let delivery = format!("'{}.{:08x}'", sink.context.uid, hash(&sink.spec.table) as u32);
-        Ok(Upserter { sink, session, table, key, versions: versions_table(&table.schema), delivery })
+        Ok(Upserter { sink, session, table, key, version_column, versions: versions_table(&table.schema), delivery })
     }
 
     /// Writes no row, which finds a missing privilege or unique index.
@@ -93,12 +93,13 @@ impl<'a> Upserter<'a> {
     /// Returns the rows that can't be applied. The transaction has all others.
     pub async fn write(&self, rows: &[Row]) -> Result<Vec<Rejection>, Stall> {
         let (table, key, rows) = (self.table.clone(), self.key.clone(), rows.to_vec());
+        let version_column = self.version_column;
         let (mut lines, mut rejected) = (Vec::new(), Vec::new());
         for encoded in self
             .sink
             .context
             .worker
-            .compute(move || Vec::from_iter(rows.iter().map(|row| Line::new(&table, &key, row))))
+            .compute(move || Vec::from_iter(rows.iter().map(|row| Line::new(&table, &key, version_column, row))))
             .await
         {
             match encoded {
@@ -109,8 +110,8 @@ impl<'a> Upserter<'a> {
         self.session
             .execute(&format!("{SETTINGS}; SELECT pg_advisory_xact_lock({})", lock_key(&self.delivery)))
             .await?;
-        let truncations = lines.iter().filter(|line| line.operation == Operation::Truncate);
-        let truncated = self.truncate(truncations.map(|line| &*line.version).max().unwrap_or_default()).await?;
+        let truncation = lines.iter().filter_map(|line| self.truncation_by(line)).max();
+        let truncated = self.truncate(truncation.unwrap_or_default()).await?;
         lines.retain(|line| line.version > truncated);
         for (Line { row, .. }, refusal) in isolate(self.session, &lines, |lines| self.try_apply(lines)).await? {
             rejected.push(match refusal {
@@ -119,6 +120,14 @@ impl<'a> Upserter<'a> {
             });
         }
         Ok(rejected)
+    }
+
+    /// The version below which this line deletes all rows, if it does.
+    fn truncation_by<'l>(&self, line: &'l Line) -> Option<&'l str> {
+        if self.sink.upsert.delete_older {
+            return Some(line.order.as_str());
+        }
+        (line.operation == Operation::Truncate).then_some(line.version.as_str())
     }
 
     /// Deletes the rows that are older than `version`: other shards may have brought newer ones already. Returns the version of
@@ -197,7 +206,13 @@ impl<'a> Upserter<'a> {
 
     /// For an update, returns the number of rows that it has found.
     async fn execute(&self, Write { statement, given, assigned }: &Write, lines: &[&Line]) -> Result<usize, Error> {
-        let (table, input) = (&self.table.name, unnest(given));
+        let mut sent = given.clone();
+        if let Some(column) = self.version_column
+            && !sent.contains(&column)
+        {
+            sent.push(column);
+        }
+        let (table, input) = (&self.table.name, unnest(&sent));
         let matches = join(&self.key, " AND ", |index| format!("target.{} = {}", self.name(index), self.value(index)));
         let assignments = join(assigned, ", ", |index| match statement {
             Statement::Upsert => format!("{0} = excluded.{0}", self.name(index)),
@@ -205,7 +220,10 @@ impl<'a> Upserter<'a> {
             _ => format!("{} = DEFAULT", self.name(index)),
         });
         let sql = match statement {
-            Statement::Delete => format!("DELETE FROM {table} AS target USING {input} WHERE {matches}"),
+            Statement::Delete => {
+                let is_due = self.is_not_newer_than(|index| self.value(index));
+                format!("DELETE FROM {table} AS target USING {input} WHERE {matches} AND {is_due}")
+            }
             Statement::Update if assigned.is_empty() => {
                 format!("SELECT 1 FROM {table} AS target, {input} WHERE {matches}")
             }
@@ -213,7 +231,9 @@ impl<'a> Upserter<'a> {
                 format!("UPDATE {table} AS target SET {assignments} FROM {input} WHERE {matches} RETURNING 1")
             }
             Statement::Upsert => {
-                let action = if assigned.is_empty() { "NOTHING".into() } else { format!("UPDATE SET {assignments}") };
+                let is_due = self.is_not_newer_than(|index| format!("excluded.{}", self.name(index)));
+                let update = format!("UPDATE SET {assignments} WHERE {is_due}");
+                let action = if assigned.is_empty() { "NOTHING" } else { update.as_str() };
                 let (names, values, key) =
                     (self.names(given), join(given, ", ", |index| self.value(index)), self.names(&self.key));
                 format!(
@@ -221,7 +241,16 @@ impl<'a> Upserter<'a> {
                 )
             }
         };
-        Ok(self.query(&sql, arrays(given, lines)).await?.len())
+        Ok(self.query(&sql, arrays(&sent, lines)).await?.len())
+    }
+
+    /// The condition on the row `target` under which a change applies. It protects the rows that the table had before this
+    /// delivery, which `braid_versions` does not know.
+    fn is_not_newer_than(&self, value: impl Fn(usize) -> String) -> String {
+        match self.version_column {
+            Some(index) => format!("(target.{} > {}) IS NOT TRUE", self.name(index), value(index)),
+            None => "true".into(),
+        }
     }
 
     async fn store(&self, registers: &BTreeMap<String, Register<'_>>) -> Result<(), Error> {
@@ -269,6 +298,23 @@ impl<'a> Upserter<'a> {
     fn names(&self, columns: &[usize]) -> String {
         join(columns, ", ", |index| self.name(index))
     }
+}
+
+fn find_column(table: &Table, flag: &str, name: &str) -> Result<usize, Stall> {
+    table.find(name).ok_or_else(|| Stall(format!("--{flag}: the table {} has no column {name:?}", table.name)))
+}
+
+fn find_version_column(table: &Table, name: &str) -> Result<Option<usize>, Stall> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let index = find_column(table, "version-column", name)?;
+    let column = &table.columns[index];
+    if !order::can_order(column) {
+        let found = &column.type_name;
+        return Err(Stall(format!("--version-column: {name:?} must be a number, date or timestamp, not {found}")));
+    }
+    Ok(Some(index))
 }
 
 /// The table `input`, made of the parameters that [`arrays`] returns.
