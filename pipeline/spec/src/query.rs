@@ -11,6 +11,8 @@ use crate::prefix::zone;
 use crate::schema::{NAME_BYTES_MAX, Schema};
 use crate::{JoinedStream, Query, QueryShard, Spec, SpecError, Uses, Window, limits};
 
+const DAY_MS: u64 = 24 * HOUR_MS;
+
 impl Spec for Query {
     const KIND: &'static str = "query";
 
@@ -80,7 +82,9 @@ impl Query {
     pub(crate) fn level(&self) -> Level {
         let has_types = self.declared.is_some() || columns(&self.schema).is_ok_and(|given| given.has_decimal_or_map());
         let is_new = |window: &Window| window.keeps_history() || !window.time_zone.is_empty();
-        if has_types || self.joined.is_some() || !self.references.is_empty() || self.replay_until_ms > 0 {
+        if self.window.as_ref().is_some_and(|window| !window.calendar.is_empty()) {
+            Level::ALERTS
+        } else if has_types || self.joined.is_some() || !self.references.is_empty() || self.replay_until_ms > 0 {
             Level::DOCUMENTS
         } else if self.end_ms.is_some() || self.window.as_ref().is_some_and(is_new) {
             Level::TIERS
@@ -158,6 +162,10 @@ impl QueryShard {
 }
 
 impl Window {
+    /// The values of [`Window::calendar`].
+    pub const WEEK: &'static str = "week";
+    pub const MONTH: &'static str = "month";
+
     /// Whether records are still needed after the watermark has passed them.
     pub fn keeps_history(&self) -> bool {
         self.lookback || self.session.is_some()
@@ -187,9 +195,25 @@ impl Window {
         require("time_zone", fits_clock, "needs windows that begin whole hours apart, or that divide an hour")
     }
 
+    /// The size of a calendar window is that of the longest, so that it bounds how long a record is needed.
+    fn complete_size(&mut self) -> Result<(), SpecError> {
+        let longest_ms = match self.calendar.as_str() {
+            "" => return within("size_ms", self.size_ms, limits::QUERY_WINDOW_MS_MIN..=limits::QUERY_WINDOW_MS_MAX),
+            Window::WEEK => 7 * DAY_MS,
+            Window::MONTH => 31 * DAY_MS,
+            _ => return Err(SpecError::new("calendar", "must be week or month")),
+        };
+        if self.size_ms == 0 {
+            self.size_ms = longest_ms;
+        }
+        require("size_ms", self.size_ms == longest_ms, format!("must be {longest_ms} for a {}", self.calendar))?;
+        let tumbles = !self.keeps_history() && self.hop_ms.is_none_or(|hop_ms| hop_ms == longest_ms);
+        require("calendar", tumbles, "applies only to tumbling windows")
+    }
+
     fn complete(&mut self) -> Result<(), SpecError> {
+        self.complete_size()?;
         let size_ms = self.size_ms;
-        within("size_ms", size_ms, limits::QUERY_WINDOW_MS_MIN..=limits::QUERY_WINDOW_MS_MAX)?;
         self.zone()?;
         self.complete_hop()?;
         if let Some(session) = &self.session {

@@ -21,9 +21,9 @@ pub struct NewQueryOptions {
 
 #[derive(clap::Args)]
 pub struct WindowOptions {
-    /// Tumbling windows of this size: each begins where the last one ends
-    #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size")]
-    tumble: Option<u64>,
+    /// Tumbling windows: each begins where the last one ends. A duration, or week (from Monday) or month
+    #[arg(long, value_name = "DURATION", value_parser = Tumble::parse, group = "size")]
+    tumble: Option<Tumble>,
     /// Hopping windows of this size, which overlap
     #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size", requires = "hop")]
     window: Option<u64>,
@@ -77,6 +77,25 @@ pub struct QueryOptions {
     key: Option<String>,
 }
 
+#[derive(Copy, Clone)]
+enum Tumble {
+    Ms(u64),
+    Calendar(&'static str),
+}
+
+impl Tumble {
+    /// `1w` is a duration of seven days. No duration is a month, so `1month` means the calendar's.
+    fn parse(text: &str) -> Result<Tumble, String> {
+        match text.replace(' ', "").to_lowercase().as_str() {
+            "week" => Ok(Tumble::Calendar(Window::WEEK)),
+            "month" | "1month" => Ok(Tumble::Calendar(Window::MONTH)),
+            _ => parse_ms(text)
+                .map(Tumble::Ms)
+                .map_err(|reason| format!("{reason}; for the calendar, write week or month")),
+        }
+    }
+}
+
 impl WindowOptions {
     /// Without a flag for its size, the window is the one that SQL of Kinesis Analytics asks for.
     pub fn window(self, sql: &str) -> Result<Option<Window>, OptionsError> {
@@ -92,6 +111,12 @@ impl WindowOptions {
             |gap_ms: u64| gap_ms.saturating_mul(4).clamp(limits::SESSION_MS_DEFAULT, limits::QUERY_WINDOW_MS_MAX);
         let analytics = Analytics::new(sql, time_field.as_deref().unwrap_or_default())
             .map_err(|error| OptionsError::invalid(Analytics::advice(sql).unwrap_or(error.to_string())))?;
+        let (tumble, calendar) = match tumble {
+            // The spec's default is the size of its calendar's unit.
+            Some(Tumble::Calendar(unit)) => (Some(0), unit),
+            Some(Tumble::Ms(size_ms)) => (Some(size_ms), ""),
+            None => (None, ""),
+        };
         let size_ms = tumble.or(window).or(session_max).or(session.map(default_max)).or(analytics.step_ms);
         let lookback = if size_ms.is_none() { lookback.or(analytics.lookback_ms) } else { lookback };
         if lookback.or(size_ms).is_none() && (time_field.is_some() || time_zone.is_some()) {
@@ -100,6 +125,7 @@ impl WindowOptions {
         Ok(lookback.or(size_ms).map(|size_ms| Window {
             size_ms,
             hop_ms: hop,
+            calendar: calendar.into(),
             time_field: time_field.unwrap_or_default(),
             time_zone: time_zone.unwrap_or_default(),
             lookback: lookback.is_some(),

@@ -69,9 +69,8 @@ impl Table {
 
 impl Windows {
     pub fn new(window: &Window, closed_ms: Option<i64>) -> Windows {
-        let grid = Grid { hop_ms: window.hop_ms() as i64, zone: window.zone().expect("the spec is checked") };
         Windows {
-            grid,
+            grid: Grid::new(window),
             overlap: (window.size_ms / window.hop_ms()) as i64,
             closed_ms,
             panes: BTreeMap::new(),
