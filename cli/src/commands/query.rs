@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use braid_admin::drafts;
 use braid_admin::options::{QueryOptions, Reset, WindowOptions};
 use braid_client::Client;
-use braid_pipeline::{Query, Spec};
+use braid_pipeline::{Query, Spec, Window};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation, Settings};
@@ -16,6 +16,8 @@ use crate::exit::Failure;
 use crate::output::terminal::escaped;
 use crate::output::{Format, note};
 use crate::units::time::Moment;
+
+const WEEK_MS: u64 = 7 * 86_400_000;
 
 /// Run SQL on a stream continuously, and write the results to another
 #[derive(clap::Subcommand)]
@@ -138,10 +140,19 @@ impl Settings for Flags {
         for (label, names) in [("The SQL reads", &outcome.fields), ("As timestamps (--schema)", &outcome.times)] {
             notes.extend((!names.is_empty()).then(|| format!("{label}: {}", names.join(", "))));
         }
-        let failure = outcome.failures.first().map(|reason| format!("one fails: {reason}"));
-        let warnings = outcome.warnings.iter().chain(&failure);
-        notes.extend(warnings.map(|warning| format!("warning: in the stored records of {}, {warning}", spec.stream)));
+        notes.extend(outcome.warnings.iter().map(|warning| format!("warning: {warning}")));
+        if let Some(reason) = outcome.failures.first() {
+            notes.push(format!("warning: a stored record of {} fails: {reason}", spec.stream));
+        }
+        if spec.window.as_ref().is_some_and(begins_on_thursdays) {
+            notes.push("Windows of 7 days begin on Thursdays. Those of --tumble week begin on Mondays.".into());
+        }
         notes.iter().for_each(|text| note(format, &escaped(text)));
         Ok(())
     }
+}
+
+/// Windows are aligned to 1970-01-01.
+fn begins_on_thursdays(window: &Window) -> bool {
+    window.calendar.is_empty() && !window.keeps_history() && window.hop_ms.unwrap_or(window.size_ms) == WEEK_MS
 }

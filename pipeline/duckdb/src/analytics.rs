@@ -1,6 +1,8 @@
 //! The SQL of Kinesis Analytics: which windows it asks for, and how DuckDB says the same. Pure.
 //!
 //! Invariant: SQL that DuckDB accepts, and that has no `SELECT STREAM`, stays as it is.
+//!
+//! It reads only that dialect's intervals, to choose a window before DuckDB is at hand. DuckDB measures what the SQL reaches.
 
 use braid_schema::tokens::{Token, enclosing, tokens};
 
@@ -29,11 +31,7 @@ pub struct Analytics {
     pub is_stream: bool,
     /// The size of the tumbling window in `STEP(ROWTIME BY …)` or `FLOOR(ROWTIME TO …)`.
     pub step_ms: Option<u64>,
-    /// The longest `INTERVAL … PRECEDING`.
-    pub preceding_ms: Option<u64>,
-    /// The longest interval that it adds, subtracts or compares with.
-    pub operand_ms: Option<u64>,
-    /// The lookback of a `SELECT STREAM` that reaches back only by such frames.
+    /// The longest `INTERVAL … PRECEDING` of a `SELECT STREAM` that reaches back only by such frames.
     pub lookback_ms: Option<u64>,
     pub rewrite: Rewrite,
 }
@@ -47,23 +45,14 @@ impl Analytics {
                 && three[1].text == "STREAM"
                 && ![",", "as", "from"].iter().any(|end| three[2].is(end))
         });
-        let mut analytics = Analytics {
-            is_stream,
-            step_ms: None,
-            preceding_ms: None,
-            operand_ms: None,
-            lookback_ms: None,
-            rewrite: Rewrite::new(sql),
-        };
+        let mut analytics = Analytics { is_stream, step_ms: None, lookback_ms: None, rewrite: Rewrite::new(sql) };
+        let mut preceding_ms = None;
         for (index, token) in tokens.iter().enumerate() {
             let (before, rest) = tokens.split_at(index);
             if let Some((ms, [next, ..])) = interval(rest)
                 && next.is("preceding")
             {
-                analytics.preceding_ms = analytics.preceding_ms.max(Some(ms));
-            }
-            if before.last().is_some_and(|last| last.text.starts_with(['+', '-', '<', '=', '>'])) {
-                analytics.operand_ms = analytics.operand_ms.max(interval(rest).map(|(ms, _)| ms));
+                preceding_ms = preceding_ms.max(Some(ms));
             }
             if is_stream && is_unordered_frame(before, rest) {
                 let tie_breaker = if token.is("rows") { ", _sequence_number" } else { "" };
@@ -83,7 +72,9 @@ impl Analytics {
         }
         let is_plain =
             is_stream && count(&["select", "rows", "groups", "lag", "row_number", "last_value", "join"]) == 1;
-        analytics.lookback_ms = analytics.preceding_ms.filter(|_| is_plain);
+        if is_plain {
+            analytics.lookback_ms = preceding_ms;
+        }
         Ok(analytics)
     }
 
@@ -121,16 +112,25 @@ impl Analytics {
         Ok(())
     }
 
-    /// Does nothing unless `rest` begins with `STEP(… BY` or `FLOOR(… TO`.
+    /// Does nothing unless `rest` begins with `STEP(… BY`, `FLOOR(… TO` or `FLOOR((… - TIMESTAMP …) SECOND /`.
     fn replace_step(&mut self, before: &[Token<'_>], rest: &[Token<'_>], time_field: &str) -> Result<(), &'static str> {
-        let [function, open, inside @ ..] = rest else { return Ok(()) };
+        let [function, Token { text: "(", .. }, inside @ ..] = rest else { return Ok(()) };
+        let is_difference = inside.first().is_some_and(|open| open.is("("));
+        let inside = &inside[usize::from(is_difference)..];
         let qualifier = if inside.get(1).is_some_and(|dot| dot.is(".")) { 2 } else { 0 };
         let [column, word, size @ ..] = &inside[qualifier..] else { return Ok(()) };
         let size = match size {
-            _ if open.is("(") && function.is("step") && word.is("by") => interval(size),
-            [unit, after @ ..] if open.is("(") && function.is("floor") && word.is("to") => {
-                unit_ms(unit.text).zip(Some(after))
+            [_, origin, Token { text: ")", .. }, unit, Token { text: "/", .. }, divisor @ ..]
+                if is_difference && function.is("floor") && word.is("-") && unit_ms(unit.text).is_some() =>
+            {
+                Some(
+                    divided(origin, unit, divisor)
+                        .ok_or("write STEP(ROWTIME BY INTERVAL '10' SECOND), with its size")?,
+                )
             }
+            _ if is_difference => return Ok(()),
+            _ if function.is("step") && word.is("by") => interval(size),
+            [unit, after @ ..] if function.is("floor") && word.is("to") => unit_ms(unit.text).zip(Some(after)),
             _ => return Ok(()),
         };
         if !["rowtime", time_field].iter().any(|name| column.text.trim_matches('"').eq_ignore_ascii_case(name)) {
@@ -169,6 +169,16 @@ fn interval<'a>(tokens: &'a [Token<'a>]) -> Option<(u64, &'a [Token<'a>])> {
         None => (value, rest.first()?.text, &rest[1..]),
     };
     Some((count.parse::<u64>().ok()?.saturating_mul(unit_ms(unit)?), rest))
+}
+
+/// Reads the `10 TO SECOND` of `FLOOR((ROWTIME - TIMESTAMP '1970-01-01 00:00:00') SECOND / 10 TO SECOND)`. Returns the
+/// windows' size in ms, and the tokens after it.
+fn divided<'a>(origin: &Token<'_>, unit: &Token<'_>, divisor: &'a [Token<'a>]) -> Option<(u64, &'a [Token<'a>])> {
+    let [count, to, floor_unit, rest @ ..] = divisor else { return None };
+    if origin.text != "'1970-01-01 00:00:00'" || !to.is("to") || !floor_unit.is(unit.text) {
+        return None;
+    }
+    Some((count.text.parse::<u64>().ok()?.saturating_mul(unit_ms(unit.text)?), rest))
 }
 
 fn unit_ms(word: &str) -> Option<u64> {

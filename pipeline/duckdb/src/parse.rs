@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use braid_schema::tokens::{Token, replace, tokens};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::quote::encoded;
 use crate::{Error, Session, SqlError, identifier};
@@ -50,6 +50,21 @@ impl Session {
             Err(Error::Sql(error)) => Err(self.name_reserved_word(&text, error).await.into()),
             parsed => parsed,
         }
+    }
+
+    /// The SQL of an expression in a syntax tree, in brackets. It has a user's text, so it needs [`subquery`](crate::subquery).
+    pub async fn expression_sql(&mut self, expression: &Value) -> Result<String, Error> {
+        let select = json!({
+            "type": "SELECT_NODE",
+            "select_list": [expression],
+            "from_table": { "type": "EMPTY" },
+            "cte_map": { "map": [] },
+            "aggregate_handling": "STANDARD_HANDLING",
+        });
+        let statements = json!({ "error": false, "statements": [{ "node": select }] }).to_string();
+        let rows = self.rows(&format!("SELECT json_deserialize_sql({}) AS sql", encoded(&statements))).await?;
+        let sql = rows.first().and_then(|row| row["sql"].as_str()?.strip_prefix("SELECT "));
+        sql.map(|sql| format!("({sql})")).ok_or_else(|| SqlError::parser("it is not an expression").into())
     }
 
     /// Adds a hint if the query is valid once the word at the error, or the one before it, is in quotes.

@@ -41,6 +41,14 @@ impl Rewrite {
         }
     }
 
+    /// Puts text around a range of the edited text. No earlier edit may be within it.
+    pub fn wrap(&mut self, range: Range<usize>, before: &str, after: &str) {
+        let start = self.original_offset(range.start);
+        let end = start + range.len();
+        self.replace(start..start, before.to_owned());
+        self.replace(end..end, after.to_owned());
+    }
+
     pub fn text(&self) -> String {
         let mut text = self.original.clone();
         self.edits.iter().rev().for_each(|(range, new)| text.replace_range(range.clone(), new));

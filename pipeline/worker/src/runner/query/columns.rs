@@ -49,6 +49,7 @@ pub struct Columns {
     pub decoder: Option<Decoder>,
     /// The table of the joined stream.
     pub joined: Option<Box<Columns>>,
+    has_older_joins: bool,
 }
 
 impl Columns {
@@ -66,7 +67,10 @@ impl Columns {
             warnings: Warnings::default(),
             decoder: None,
             joined: None,
+            has_older_joins: false,
         };
+        let hidden = columns.reads.mistaken.iter().copied().filter(|name| columns.has(name)).collect();
+        columns.warnings.watch_hidden(hidden);
         columns.watch_ordered();
         columns
     }
@@ -115,6 +119,28 @@ impl Columns {
     pub fn check_all_fields(&mut self) {
         (self.reads.passes_on, self.reads.row) = (false, None);
         self.reads.all |= self.reads.has_values;
+    }
+
+    /// Leaves the window's columns null in an outer join, and gives both tables a column for each name.
+    pub fn use_older_joins(&mut self) {
+        self.has_older_joins = true;
+        if let Some(joined) = &mut self.joined {
+            joined.use_older_joins();
+        }
+    }
+
+    pub fn has_older_joins(&self) -> bool {
+        self.has_older_joins
+    }
+
+    /// Whether the name is a column of the other table of a join, and not of this one. If no record of either stream has
+    /// had such a field, the source has it.
+    pub fn leaves_to(&self, other: &Columns, name: &str, is_joined: bool) -> bool {
+        let is_unassigned = self.reads.unassigned.contains(&name.to_ascii_lowercase()) && self.wants(name);
+        if self.has_older_joins || !is_unassigned || self.has_field(name) {
+            return false;
+        }
+        other.has_field(name) || is_joined && other.definitions().iter().any(|(own, _)| own.eq_ignore_ascii_case(name))
     }
 
     /// Whether [`check_all_fields`](Columns::check_all_fields) may change which rows a step has, or their order. A

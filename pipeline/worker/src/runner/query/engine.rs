@@ -5,8 +5,8 @@
 
 use braid_client::SequenceNumber;
 use braid_duckdb::{
-    Access, Analytics, Error, Limits, Program, STEP_MACRO, Session, create_reference, create_view, literal,
-    non_finite_to_null, subquery,
+    Access, Analytics, Error, Limits, Program, Session, create_reference, create_view, literal, non_finite_to_null,
+    subquery,
 };
 use braid_pipeline::{JoinedStream, Query};
 use braid_schema::{Decoder, Field, Schema, Target, Type};
@@ -88,6 +88,7 @@ impl Engine {
             Ok::<_, Stall>(columns.reserve(self.plan.hidden_column()))
         };
         let mut columns = table(&self.reads, 0)?;
+        columns.warnings.add(self.plan.warnings.iter().cloned());
         columns.joined = self.joined_reads.as_ref().map(|reads| table(reads, 1).map(Box::new)).transpose()?;
         Ok(columns)
     }
@@ -226,21 +227,27 @@ impl Engine {
 
     /// Returns a script in which `select` sees the table's rows under their streams' names.
     async fn script(&self, columns: &Columns, table: &Table, select: &str) -> Result<String, Stall> {
-        let (window_ms, mut script) = (table.window_ms.clone().unwrap_or_default(), String::new());
-        if self.plan.has_step {
-            script =
-                format!("CREATE OR REPLACE MACRO {STEP_MACRO} AS make_timestamptz({});\n", window_ms.start * 1_000);
-        }
+        let window_ms = table.window_ms.clone().unwrap_or_default();
+        let mut script = self.plan.macros(columns, &window_ms);
         // Only the source has the window's columns, so that their names are not ambiguous.
-        script += &self.view(columns, table, false, &self.plan.bounds(columns, &window_ms)).await?;
+        script += &self
+            .view(columns, columns.joined.as_deref(), table, false, &self.plan.bounds(columns, &window_ms))
+            .await?;
         if let Some(joined) = &columns.joined {
-            script += &self.view(joined, table, true, "").await?;
+            script += &self.view(joined, Some(columns), table, true, "").await?;
         }
         Ok(format!("{script}FROM {}", subquery(select)))
     }
 
-    /// Writes one stream's rows to a file, and returns the statement that makes it a view.
-    async fn view(&self, columns: &Columns, table: &Table, is_joined: bool, bounds: &str) -> Result<String, Stall> {
+    /// Writes one stream's rows to a file, and returns the statement that makes it a view. `other` is the other stream's.
+    async fn view(
+        &self,
+        columns: &Columns,
+        other: Option<&Columns>,
+        table: &Table,
+        is_joined: bool,
+        bounds: &str,
+    ) -> Result<String, Stall> {
         let path = self.session.directory().join(if is_joined { "joined.json" } else { "rows.json" });
         let own =
             table.lines.iter().zip(&table.numbers).filter(|(_, number)| is_second(number.shard_index) == is_joined);
@@ -251,6 +258,9 @@ impl Engine {
             .map_err(|error| Stall::caused_by(format!("can't write {path:?}"), &error))?;
 
         let mut definitions = columns.definitions();
+        if let Some(other) = other {
+            definitions.retain(|(name, _)| !columns.leaves_to(other, name, is_joined));
+        }
         if definitions.is_empty() {
             definitions.push(("_empty".to_owned(), "BOOLEAN".to_owned())); // a table needs a column
         }

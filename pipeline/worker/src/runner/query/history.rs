@@ -25,9 +25,11 @@ const ROWS_PER_MS: u64 = 50;
 
 #[derive(Copy, Clone)]
 pub enum Purpose {
-    /// `has_delays`: a result may be due at a time without records.
-    Lookback {
-        has_delays: bool,
+    Lookback,
+    /// A lookback whose results may be due at a time without records. None is due from the query's end on, because the
+    /// records that could prevent it are not read.
+    Delays {
+        due_until_ms: i64,
     },
     Sessions {
         gap_ms: i64,
@@ -105,7 +107,11 @@ impl History {
     fn table(&self, Range { start, end }: Range<i64>) -> Table {
         let mut table = Table { window_ms: Some(start..end), ..Table::default() };
         match self.purpose {
-            Purpose::Lookback { has_delays } if has_delays || self.between(start, end).next().is_some() => {
+            Purpose::Lookback if self.between(start, end).next().is_some() => {
+                self.between(i64::MIN, end).for_each(|(_, row)| table.push(row.number, row.line.clone()));
+            }
+            Purpose::Delays { due_until_ms } if start < due_until_ms => {
+                table.window_ms = Some(start..end.min(due_until_ms));
                 self.between(i64::MIN, end).for_each(|(_, row)| table.push(row.number, row.line.clone()));
             }
             Purpose::Sessions { gap_ms } if self.between(start - gap_ms + 1, end - gap_ms + 1).next().is_some() => {
@@ -122,7 +128,7 @@ impl History {
                     }
                 }
             }
-            Purpose::Lookback { .. } | Purpose::Sessions { .. } => {}
+            Purpose::Lookback | Purpose::Delays { .. } | Purpose::Sessions { .. } => {}
         }
         table
     }

@@ -3,19 +3,15 @@
 //! Invariant: unless the SQL says when, it is the time of the row's newest record, and SQL is refused whose rows a later record
 //! could change.
 
-use std::collections::BTreeSet;
-
 use braid_duckdb::identifier;
 use serde_json::Value;
 
-use super::columns::WINDOW_COLUMNS;
+use super::numbering;
 use super::statement::{Functions, Refused, across_records, descendants, texts};
+use super::tree::{Sources, is_among, joined, qualifier};
 
 /// The result's column with that time. It is not written.
 pub const EMIT_COLUMN: &str = braid_pipeline::harm::EMIT_COLUMN;
-
-/// The stream, and the common table expressions that read it.
-struct Sources(BTreeSet<String>);
 
 /// The item to add to the outermost select list. `None` if the SQL has its own.
 pub fn emit_item(
@@ -25,38 +21,31 @@ pub fn emit_item(
     functions: &Functions,
 ) -> Result<Option<String>, Refused> {
     let nodes = descendants(tree);
-    if let Some(node) =
-        nodes.iter().find(|node| WINDOW_COLUMNS.iter().any(|name| texts(&node["column_names"]) == [*name]))
-    {
-        return Err(Refused::at(node, "a query with --lookback has no window_start or window_end".into()));
-    }
     if has_own_time(&nodes) {
         return Ok(None);
     }
     let (sources, outer) = (Sources::new(&nodes, streams), joined(&tree["from_table"]));
-    let tables = Vec::from_iter(outer.iter().filter(|table| table["type"] != "JOIN" && sources.are_read_by(table)));
+    let tables = sources.tables(&tree["from_table"]);
     let (selected, qualifying) = (descendants(&tree["select_list"]), descendants(&tree["qualify"]));
     for node in nodes {
-        let is_among = |others: &[&Value]| others.iter().any(|other| std::ptr::eq(*other, node));
-        let what = if is_time(&node["alias"], time_field) && !is_among(&selected) && !node["class"].is_null() {
+        let what = if is_time(&node["alias"], time_field) && !is_among(node, &selected) && !node["class"].is_null() {
             return Err(Refused::at(node, "with --lookback, a subquery can't redefine the records' time".into()));
         } else if node["class"] != "WINDOW" {
-            let what = sources.awaits_records(node, is_among(&outer), time_field);
+            let what = awaits_records(&sources, node, is_among(node, &outer), time_field);
             what.map(String::from).or_else(|| across_records(node, functions))
-        } else if tables.len() > 1 && (is_among(&selected) || is_among(&qualifying)) {
+        } else if tables.len() > 1 && (is_among(node, &selected) || is_among(node, &qualifying)) {
             Some("OVER on a self-join".into())
         } else {
-            check_over(node, time_field, is_among(&selected)).map_err(|message| Refused::at(node, message.into()))?
+            check_over(node, time_field).map_err(|message| Refused::at(node, message.into()))?
         };
         if let Some(what) = what {
             let advice = format!("use --tumble, or say when it is final with … AS {EMIT_COLUMN}");
             return Err(Refused::at(node, format!("with {what}, later records could change a row: {advice}")));
         }
     }
-    let times = tables.into_iter().map(|table| {
-        let name = texts(&table["alias"]).pop().or_else(|| texts(&table["table_name"]).pop());
-        name.map(|name| identifier(&name) + ".").unwrap_or_default() + "_time"
-    });
+    numbering::check(tree)?;
+    let prefixes = tables.into_iter().map(|table| qualifier(table).map(|name| identifier(&name) + "."));
+    let times = prefixes.map(|prefix| prefix.unwrap_or_default() + "_time");
     Ok(Some(format!("greatest({}) AS {EMIT_COLUMN}", Vec::from_iter(times).join(", "))))
 }
 
@@ -64,7 +53,7 @@ pub fn emit_item(
 pub fn check_batch_joins(tree: &Value, streams: &[String]) -> Result<(), Refused> {
     let nodes = descendants(tree);
     let sources = Sources::new(&nodes, streams);
-    let found = nodes.iter().find_map(|node| Some((node, sources.awaits_records(node, true, "")?)));
+    let found = nodes.iter().find_map(|node| Some((node, awaits_records(&sources, node, true, "")?)));
     found.map_or(Ok(()), |(node, what)| {
         Err(Refused::at(node, format!("{what} needs a window: add --tumble or --window")))
     })
@@ -83,14 +72,6 @@ pub fn outer_stream(tree: &Value, stream: &str) -> Option<String> {
     (!nodes.iter().any(notices)).then_some(alias)
 }
 
-/// Whether a row may be due later than one of its records, other than by a frame.
-pub fn spans_time(tree: &Value, streams: &[String]) -> bool {
-    let nodes = descendants(tree);
-    let sources = Sources::new(&nodes, streams);
-    has_own_time(&nodes)
-        || nodes.iter().any(|node| sources.are_read_by(&node["left"]) && sources.are_read_by(&node["right"]))
-}
-
 fn has_own_time(nodes: &[&Value]) -> bool {
     nodes.iter().any(|node| texts(&node["alias"]) == [EMIT_COLUMN])
 }
@@ -103,51 +84,28 @@ fn is_time(names: &Value, time_field: &str) -> bool {
         .any(|name| !name.is_empty() && path.ends_with(&format!(".{}", name.to_ascii_lowercase())))
 }
 
-impl Sources {
-    fn new(nodes: &[&Value], streams: &[String]) -> Sources {
-        let mut sources = Sources(streams.iter().map(|name| name.to_ascii_lowercase()).collect());
-        for definition in nodes.iter().filter_map(|node| node["cte_map"]["map"].as_array()).flatten() {
-            if sources.are_read_by(&definition["value"]) {
-                sources.0.extend(texts(&definition["key"]));
-            }
-        }
-        sources
+/// Names a join or a subquery whose records' times the outermost `SELECT` can't see.
+fn awaits_records(sources: &Sources, node: &Value, is_outer: bool, time_field: &str) -> Option<&'static str> {
+    if node["type"] != "JOIN" {
+        return (node["class"] == "SUBQUERY" && sources.are_read_by(node)).then_some("a subquery of the stream");
     }
-
-    fn are_read_by(&self, node: &Value) -> bool {
-        let tables = descendants(node).into_iter().filter(|node| node["type"] == "BASE_TABLE");
-        tables.flat_map(|table| texts(&table["table_name"])).any(|name| self.0.contains(&name))
-    }
-
-    /// Names a join or a subquery whose records' times the outermost `SELECT` can't see.
-    fn awaits_records(&self, node: &Value, is_outer: bool, time_field: &str) -> Option<&'static str> {
-        if node["type"] != "JOIN" {
-            return (node["class"] == "SUBQUERY" && self.are_read_by(node)).then_some("a subquery of the stream");
-        }
-        let orders_times = |node: &&Value| {
-            node["type"].as_str().is_some_and(|name| name.contains("THAN"))
-                && ["left", "right"].iter().all(|side| is_time(&node[side]["column_names"], time_field))
-        };
-        let is_by_time =
-            is_time(&node["using_columns"], time_field) || descendants(&node["condition"]).iter().any(orders_times);
-        match (node["join_type"].as_str(), self.are_read_by(&node["left"]), self.are_read_by(&node["right"])) {
-            _ if node["ref_type"] == "POSITIONAL" => Some("a positional join"),
-            (_, _, true) if node["ref_type"] == "ASOF" && !is_by_time => Some("an ASOF join by anything but _time"),
-            (Some("INNER"), true, true) if !is_outer => Some("a self-join in a subquery"),
-            (Some("INNER"), ..) | (Some("LEFT" | "SEMI" | "ANTI"), _, false) | (Some("RIGHT"), false, _) => None,
-            _ => Some("an outer, semi or anti join of the stream"),
-        }
+    let orders_times = |node: &&Value| {
+        node["type"].as_str().is_some_and(|name| name.contains("THAN"))
+            && ["left", "right"].iter().all(|side| is_time(&node[side]["column_names"], time_field))
+    };
+    let is_by_time =
+        is_time(&node["using_columns"], time_field) || descendants(&node["condition"]).iter().any(orders_times);
+    match (node["join_type"].as_str(), sources.are_read_by(&node["left"]), sources.are_read_by(&node["right"])) {
+        _ if node["ref_type"] == "POSITIONAL" => Some("a positional join"),
+        (_, _, true) if node["ref_type"] == "ASOF" && !is_by_time => Some("an ASOF join by anything but _time"),
+        (Some("INNER"), true, true) if !is_outer => Some("a self-join in a subquery"),
+        (Some("INNER"), ..) | (Some("LEFT" | "SEMI" | "ANTI"), _, false) | (Some("RIGHT"), false, _) => None,
+        _ => Some("an outer, semi or anti join of the stream"),
     }
 }
 
-/// A `FROM` clause's joins and tables.
-fn joined(table: &Value) -> Vec<&Value> {
-    let sides = [&table["left"], &table["right"]].into_iter().filter(|_| table["type"] == "JOIN");
-    sides.flat_map(joined).chain([table]).collect()
-}
-
-/// Names what looks ahead, if anything does. `is_written`: it is in the outermost select list.
-fn check_over(node: &Value, time_field: &str, is_written: bool) -> Result<Option<String>, &'static str> {
+/// Names what looks ahead, if anything does.
+fn check_over(node: &Value, time_field: &str) -> Result<Option<String>, &'static str> {
     let (order, offset) = (&node["orders"][0], &node["arguments"][1]["expression"]);
     if !is_time(&order["expression"]["column_names"], time_field) || order["type"] == "DESCENDING" {
         return Err("with --lookback, OVER needs ORDER BY _time, ascending");
@@ -158,9 +116,6 @@ fn check_over(node: &Value, time_field: &str, is_written: bool) -> Result<Option
         _ if node["end"].as_str().is_some_and(|end| end.contains("FOLLOWING")) => Ok(Some("FOLLOWING".into())),
         "LAG" | "ROW_NUMBER" | "LAST_VALUE" if node["arg_orders"][0].is_object() => Ok(Some("its own ORDER BY".into())),
         "LAG" if !is_count => Ok(Some("a lag that may be negative".into())),
-        "ROW_NUMBER" if is_written => {
-            Err("row_number counts only within the lookback: use it in QUALIFY, or count a frame")
-        }
         "AGGREGATE" | "FIRST_VALUE" | "NTH_VALUE" if node["start"] == "UNBOUNDED_PRECEDING" => {
             Err("a lookback does not reach the first record: add a frame, such as RANGE INTERVAL 5 MINUTES PRECEDING")
         }

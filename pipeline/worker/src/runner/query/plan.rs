@@ -2,22 +2,27 @@
 //!
 //! Invariant: the user's text stays one `SELECT` that `statement` has checked, and errors have positions in that text.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::Duration;
 
-use braid_duckdb::{Analytics, Error, Rewrite, Session, identifier, subquery};
+use braid_duckdb::{Analytics, Error, Rewrite, STEP_MACRO, Session, identifier, subquery};
 use braid_pipeline::Query;
 use braid_schema::Schema;
-use humantime::format_duration;
+use serde_json::Value;
 
 use super::columns::{Columns, WINDOW_COLUMNS};
 use super::history::SESSION_COLUMN;
 use super::lookback::{self, EMIT_COLUMN};
-use super::statement::{self, Functions, Reads, Refused};
+use super::reach::{self, duration_text};
+use super::statement::{self, Functions, Reads, Refused, descendants};
+use super::{bounds, joins};
 use crate::stall::Stall;
 
 /// A record's position in its batch. Columns whose names begin so are not written.
 pub const ROW_COLUMN: &str = "braid:row";
+
+const NULL_SESSION_WARNING: &str = "the SQL's window_start and window_end are null in a row that an outer join makes \
+    without a record: fill them in, as with min(window_start) OVER ()";
 
 /// What one run of the SQL sees.
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -34,6 +39,10 @@ pub struct Plan {
     pub sql: String,
     pub rewrite: Rewrite,
     pub has_step: bool,
+    /// Whether the SQL falls back on the macros of the window's columns.
+    pub fills_bounds: bool,
+    /// Why the results may be wrong, whatever the records are.
+    pub warnings: BTreeSet<String>,
     /// Whether its rows come in no defined order.
     pub needs_sort: bool,
     /// Whether each row has its record's position, because a join changes their order.
@@ -43,15 +52,21 @@ pub struct Plan {
     key_column: String,
 }
 
-impl Plan {
-    /// `known` has the given columns of each table. Also returns what it reads of each stream.
-    pub async fn new(spec: &Query, known: &[Schema], session: &mut Session) -> Result<(Plan, Vec<Reads>), Stall> {
-        let scope = match &spec.window {
+impl Scope {
+    fn new(spec: &Query) -> Scope {
+        match &spec.window {
             None => Scope::Batch,
             Some(window) if window.lookback => Scope::Lookback,
             Some(window) if window.session.is_some() => Scope::Sessions,
             Some(_) => Scope::Window,
-        };
+        }
+    }
+}
+
+impl Plan {
+    /// `known` has the given columns of each table. Also returns what it reads of each stream.
+    pub async fn new(spec: &Query, known: &[Schema], session: &mut Session) -> Result<(Plan, Vec<Reads>), Stall> {
+        let scope = Scope::new(spec);
         let time_field = spec.window.as_ref().map_or("", |window| &window.time_field);
         let analytics = analyze(spec)?;
         let (mut rewrite, Analytics { is_stream, step_ms, .. }) = (analytics.rewrite.clone(), &analytics);
@@ -70,21 +85,29 @@ impl Plan {
             lookback::check_batch_joins(&query.tree, streams).map_err(located)?;
             ordered_by = lookback::outer_stream(&query.tree, &streams[0]);
         }
-        check_windows(spec, &analytics, lookback::spans_time(&query.tree, streams))?;
-        if scope == Scope::Lookback
-            && let Some(item) = lookback::emit_item(&query.tree, streams, time_field, &functions).map_err(located)?
-        {
-            rewrite.select_first(&query.text, &item);
-            query = parse(session, &rewrite).await?;
+        check_windows(spec, &analytics, &query.tree)?;
+        let mut warnings = BTreeSet::new();
+        if scope == Scope::Lookback {
+            let item = lookback::emit_item(&query.tree, streams, time_field, &functions).map_err(located)?;
+            warnings = reach::check(session, &query.tree, streams, spec, &functions).await.map_err(located)?;
+            if let Some(item) = item {
+                rewrite.select_first(&query.text, &item);
+                query = parse(session, &rewrite).await?;
+            }
         }
         let mut modifiers = query.tree["modifiers"].as_array().into_iter().flatten();
         let is_ordered = scope == Scope::Window && modifiers.any(|modifier| modifier["type"] == "ORDER_MODIFIER");
         let (needs_sort, has_step) = (scope != Scope::Batch && !is_ordered, step_ms.is_some());
-        let reads = Vec::from_iter(streams.iter().map(|stream| {
-            let neighbours =
-                Vec::from_iter(tables.iter().map(String::as_str).zip(known).filter(|(name, _)| name != stream));
-            Reads { has_rowtime: *is_stream || has_step, ..Reads::new(query.tree.clone(), stream.clone(), &neighbours) }
-        }));
+        let mut reads = reads(&query.tree, &tables, streams, known, &functions);
+        reads.iter_mut().for_each(|reads| reads.has_rowtime = *is_stream || has_step);
+        let has_null_bounds = bounds::may_be_null(&query.tree, &streams[0]);
+        let fills_bounds = has_null_bounds && scope == Scope::Window;
+        if fills_bounds {
+            bounds::fill_nulls(&query, &streams[0], &mut rewrite);
+            query = parse(session, &rewrite).await?;
+        } else if has_null_bounds && scope == Scope::Sessions {
+            warnings.insert(NULL_SESSION_WARNING.to_owned());
+        }
         if let Some(table) = &ordered_by {
             rewrite.select_first(&query.text, &format!("{}.{}", identifier(table), identifier(ROW_COLUMN)));
             query = parse(session, &rewrite).await?;
@@ -95,6 +118,8 @@ impl Plan {
                 sql: query.text,
                 rewrite,
                 has_step,
+                fills_bounds,
+                warnings,
                 needs_sort,
                 keeps_order: ordered_by.is_some(),
                 tables,
@@ -123,6 +148,22 @@ impl Plan {
         };
         let named = WINDOW_COLUMNS.into_iter().zip(bounds).filter(|(name, _)| columns.has(name));
         named.map(|(name, micros)| format!(", make_timestamptz({micros}) AS {name}")).collect()
+    }
+
+    /// The statements that define the macros which the SQL uses.
+    pub fn macros(&self, columns: &Columns, window_ms: &Range<i64>) -> String {
+        let time = |ms: i64| format!("make_timestamptz({})", ms * 1_000);
+        let mut macros = Vec::new();
+        if self.has_step {
+            macros.push((STEP_MACRO.to_owned(), time(window_ms.start)));
+        }
+        if self.fills_bounds {
+            for (column, ms) in WINDOW_COLUMNS.into_iter().zip([window_ms.start, window_ms.end]) {
+                let value = if columns.has_older_joins() { "NULL".to_owned() } else { time(ms) };
+                macros.push((bounds::macro_name(column), value));
+            }
+        }
+        macros.into_iter().map(|(name, value)| format!("CREATE OR REPLACE MACRO {name} AS {value};\n")).collect()
     }
 
     /// A table expression with the SQL's result and the hidden column.
@@ -168,27 +209,33 @@ impl Plan {
     }
 }
 
-/// The windows in the SQL must fit those of the spec. `spans_time`: intervals outside of frames count too.
-fn check_windows(spec: &Query, analytics: &Analytics, spans_time: bool) -> Result<(), Stall> {
+/// What the SQL reads of each stream.
+fn reads(tree: &Value, tables: &[String], streams: &[String], known: &[Schema], functions: &Functions) -> Vec<Reads> {
+    let unassigned = joins::unassigned_names(tree, streams);
+    let mistaken = bounds::used_as_fields(tree, functions);
+    let of_stream = |stream: &String| {
+        let mut neighbours = Vec::from_iter(tables.iter().map(String::as_str).zip(known));
+        neighbours.retain(|(name, _)| name != stream);
+        let reads = Reads::new(tree.clone(), stream.clone(), &neighbours);
+        Reads { unassigned: unassigned.clone(), mistaken: mistaken.clone(), ..reads }
+    };
+    streams.iter().map(of_stream).collect()
+}
+
+/// The windows that SQL of Kinesis Analytics asks for must be those of the spec.
+fn check_windows(spec: &Query, analytics: &Analytics, tree: &Value) -> Result<(), Stall> {
     let window = spec.window.clone().unwrap_or_default();
-    let text = |ms| format_duration(Duration::from_millis(ms)).to_string().replace(' ', "");
-    if let Some(step_ms) = analytics
-        .step_ms
-        .filter(|ms| (window.size_ms, window.hop_ms.unwrap_or(window.size_ms)) != (*ms, *ms) || window.keeps_history())
+    let tumbles = !window.keeps_history() && window.hop_ms.unwrap_or(window.size_ms) == window.size_ms;
+    if let Some(step_ms) = analytics.step_ms
+        && !(tumbles && window.calendar.is_empty() && window.size_ms == step_ms)
     {
-        return Err(Stall(format!("its STEP or FLOOR needs a query with --tumble {}", text(step_ms))));
+        return Err(Stall(format!("its STEP or FLOOR needs a query with --tumble {}", duration_text(step_ms))));
     }
-    if !window.lookback && analytics.is_stream && analytics.preceding_ms.is_some() {
+    let slides = |node: &Value| node["start"] == "EXPR_PRECEDING_RANGE" && node["start_expr"]["class"] != "CONSTANT";
+    if analytics.is_stream && !window.lookback && descendants(tree).into_iter().any(slides) {
         return Err(Stall("a sliding window needs a query with --lookback".into()));
     }
-    match analytics
-        .preceding_ms
-        .max(analytics.operand_ms.filter(|_| spans_time))
-        .filter(|ms| window.lookback && *ms > window.size_ms)
-    {
-        Some(ms) => Err(Stall(format!("an INTERVAL spans {}, but --lookback is {}", text(ms), text(window.size_ms)))),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 pub fn analyze(spec: &Query) -> Result<Analytics, Stall> {

@@ -7,6 +7,8 @@ use braid_pipeline::{Failure, QueryShard};
 use braid_schema::time::instant;
 use bytes::Bytes;
 use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
 pub const LATE: &str = "Late";
@@ -144,6 +146,34 @@ pub fn time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
     let expected = "a time such as 2026-02-25T13:20:00Z, nor a number of seconds or milliseconds since 1970";
     let time = instant(value).ok_or_else(|| refusal(format!("the field {field:?} is neither {expected}")))?;
     Ok(time.as_microsecond().div_euclid(1_000))
+}
+
+/// The same, but a date without a time of day begins in `zone`, so that it is in the window of its own day.
+pub fn local_time_ms(object: &Object, field: &str, zone: &TimeZone) -> Result<i64, Refusal> {
+    let utc_ms = time_ms(object, field)?;
+    let date = date(find(object, field, "NoTime")?);
+    let start_ms = |zone: &TimeZone| Some(date?.to_zoned(zone.clone()).ok()?.timestamp().as_millisecond());
+    // Eight digits may also count seconds.
+    Ok(if start_ms(&TimeZone::UTC) == Some(utc_ms) { start_ms(zone).unwrap_or(utc_ms) } else { utc_ms })
+}
+
+/// The event time by rules 0 and 1: digits count from 1970, even if they look like a date.
+pub fn older_time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
+    let value = find(object, field, "NoTime")?;
+    match value.as_i64().or_else(|| value.as_str()?.parse().ok()) {
+        Some(seconds @ 0..100_000_000_000) => Ok(seconds * 1_000),
+        Some(ms @ 0..100_000_000_000_000) => Ok(ms),
+        _ => time_ms(object, field),
+    }
+}
+
+/// `2026-02-25`, `20260225`, or `20260225.0` as data frames write it.
+fn date(value: &Value) -> Option<Date> {
+    let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+    if text.len() > "2026-02-25".len() {
+        return None;
+    }
+    text.trim_end_matches(".0").parse().ok()
 }
 
 fn text(time_ms: i64) -> String {

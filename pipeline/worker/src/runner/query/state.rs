@@ -11,6 +11,7 @@ use braid_pipeline::limits::{EARLY_MS_MAX, LATE_MS_DEFAULT};
 use braid_pipeline::{Counts, PendingStep, Query, QueryProgress, QueryShard, RecordMark, Window};
 use braid_stream::Offset;
 use braid_stream::limits::HOUR_MS;
+use jiff::tz::TimeZone;
 
 use super::columns::Columns;
 use super::history::{History, Purpose};
@@ -24,14 +25,17 @@ use super::windows::{Table, Windows};
 const STEP_WINDOWS_MAX: usize = 64;
 const STEP_ROWS_MAX: usize = 100_000;
 
-/// The newest value of [`QueryProgress::rules`].
-const RULES: u32 = 1;
+/// The newest value of [`QueryProgress::rules`]. Since 2, a date is a day of the query's zone, each row of an outer join
+/// has its window's bounds, a name in a join means the stream that has it, and no row is due after the query's end.
+const RULES: u32 = 2;
 
 pub struct State {
     pub columns: Columns,
     rules: u32,
     /// The source's, and the joined stream's.
     time_fields: Vec<String>,
+    /// `None` for UTC.
+    zone: Option<TimeZone>,
     /// The index that the current record's next part gets.
     next_part: u32,
     /// `None` without sessions.
@@ -79,17 +83,23 @@ impl State {
         if rules == 0 {
             columns.check_all_fields();
         }
+        if rules < 2 {
+            columns.use_older_joins();
+        }
+        // A trial ends at 0, which is no time: it shows all rows.
+        let due_until_ms = if rules < 2 || spec.end_ms() == 0 { i64::MAX } else { spec.end_ms() as i64 };
         if stored.version == version {
             columns.warnings.inherit(&stored.warnings);
         }
         let windows = spec.window.as_ref().map(|window| {
             let watermark = Watermark::new(window, stored.watermark_ms, stored.frontier_ms as i64);
-            (open_store(window, &spec.sql, stored.closed_ms), watermark)
+            (open_store(window, &spec.sql, due_until_ms, stored.closed_ms), watermark)
         });
         State {
             columns,
             rules,
             time_fields: spec.inputs().into_iter().map(|input| input.time_field).collect(),
+            zone: spec.window.as_ref().and_then(|window| window.zone().expect("the spec is checked")),
             next_part: 0,
             replayed: stored.replayed,
             key_field: spec.window.as_ref().and_then(|window| Some(window.session.as_ref()?.key_field.clone())),
@@ -310,7 +320,12 @@ impl State {
             return Ok(true);
         };
         let time_field = &self.time_fields[usize::from(is_second(shard))];
-        let time_ms = if time_field.is_empty() { arrival_ms } else { record::time_ms(&object, time_field)? };
+        let time_ms = match &self.zone {
+            _ if time_field.is_empty() => arrival_ms,
+            _ if self.rules < 2 => record::older_time_ms(&object, time_field)?,
+            Some(zone) => record::local_time_ms(&object, time_field, zone)?,
+            None => record::time_ms(&object, time_field)?,
+        };
         if time_ms > arrival_ms + EARLY_MS_MAX as i64 {
             return Err(Refusal::early(time_ms, arrival_ms));
         }
@@ -364,10 +379,11 @@ fn count(counts: &mut Counts, input: Input, verdict: Result<bool, Refusal>) -> O
     verdict.err().map(|refusal| (input, refusal))
 }
 
-fn open_store(window: &Window, sql: &str, closed_ms: Option<i64>) -> Box<dyn Store> {
+fn open_store(window: &Window, sql: &str, due_until_ms: i64, closed_ms: Option<i64>) -> Box<dyn Store> {
     let purpose = match &window.session {
         Some(session) => Purpose::Sessions { gap_ms: session.gap_ms as i64 },
-        None if window.lookback => Purpose::Lookback { has_delays: sql.to_ascii_lowercase().contains(EMIT_COLUMN) },
+        None if window.lookback && sql.to_ascii_lowercase().contains(EMIT_COLUMN) => Purpose::Delays { due_until_ms },
+        None if window.lookback => Purpose::Lookback,
         None => return Box::new(Windows::new(window, closed_ms)),
     };
     // In a time zone, `INTERVAL 1 DAY` may be 25 hours.

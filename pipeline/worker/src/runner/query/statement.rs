@@ -7,8 +7,6 @@ use braid_pipeline::Query;
 use braid_schema::Schema;
 use serde_json::Value;
 
-use super::columns::WINDOW_COLUMNS;
-
 /// Functions and keywords that read the clock or the session. DuckDB lists them with those that use the time zone.
 const UNSTABLE: [&str; 18] = [
     "age",
@@ -46,6 +44,12 @@ pub const LIST_FUNCTIONS: &str = r"
 pub struct Functions {
     volatile: BTreeSet<String>,
     aggregates: BTreeSet<String>,
+}
+
+impl Functions {
+    pub fn is_aggregate(&self, name: &str) -> bool {
+        self.aggregates.contains(name)
+    }
 }
 
 /// Why SQL can't run continuously.
@@ -92,6 +96,10 @@ pub struct Reads {
     pub doubtful: BTreeSet<Vec<String>>,
     /// The arguments of `unnest`, which must be lists.
     pub lists: BTreeSet<Vec<String>>,
+    /// In a join, the names that mean whichever stream has such a field.
+    pub unassigned: BTreeSet<String>,
+    /// The window's columns that the SQL uses as if they were fields.
+    pub mistaken: Vec<&'static str>,
 }
 
 impl Reads {
@@ -300,14 +308,12 @@ fn unrepeatable(node: &Value, functions: &Functions) -> Option<String> {
 
 /// Names what combines records. Without windows, the SQL sees batches of any size.
 pub fn across_records(node: &Value, functions: &Functions) -> Option<String> {
-    let (function, column) = (texts(&node["function_name"]).concat(), texts(&node["column_names"]).join("."));
+    let function = texts(&node["function_name"]).concat();
     let is_filled = |key: &str| node[key].as_array().is_some_and(|items| !items.is_empty());
     let what = if node["class"] == "WINDOW" {
         "OVER"
     } else if functions.aggregates.contains(&function) {
         function.trim_end_matches("_star")
-    } else if WINDOW_COLUMNS.contains(&column.as_str()) {
-        &column
     } else if is_filled("group_expressions") || node["aggregate_handling"] == "FORCE_AGGREGATES" {
         "GROUP BY"
     } else if is_filled("modifiers") {
@@ -345,7 +351,7 @@ fn aliases(node: &Value) -> Vec<String> {
 }
 
 /// The paths that a node reads, as they are spelled.
-fn references(node: &Value) -> Vec<Vec<String>> {
+pub fn references(node: &Value) -> Vec<Vec<String>> {
     let spelled = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().filter_map(|name| Some(name.as_str()?.to_owned())).collect()
     };

@@ -1,5 +1,5 @@
-//! Why a query's results may not be what its author means: it orders numbers or times as text, or it reads a field that
-//! no record has. Pure.
+//! Why a query's results may not be what its author means: it orders numbers or times as text, it reads a field that
+//! no record has, a window's column hides a field, or its plan has found a reason. Pure.
 //!
 //! Invariant: a warning names fields and quotes no value, because those who may not read the stream can see it.
 
@@ -20,16 +20,26 @@ const UNSEEN: &str = "no record has had a value for ";
 #[derive(Default)]
 pub struct Warnings {
     ordered: BTreeMap<Origin, TextTally>,
-    /// From the checkpoint. The results that they are about stay in the output stream.
-    earlier: BTreeSet<String>,
+    /// The window's columns that the SQL may take for fields, until a record has such a field.
+    hidden: Vec<&'static str>,
+    /// These stay until the SQL changes, as the results that they are about stay in the output stream.
+    lasting: BTreeSet<String>,
     has_records: bool,
 }
 
 impl Warnings {
     /// Takes over the warnings that an earlier worker has stored for the same SQL.
     pub fn inherit(&mut self, stored: &[String]) {
-        self.earlier.extend(stored.iter().filter(|warning| !warning.starts_with(UNSEEN)).cloned());
-        self.has_records |= !stored.is_empty();
+        self.has_records |= stored.iter().any(|warning| !self.lasting.contains(warning));
+        self.add(stored.iter().filter(|warning| !warning.starts_with(UNSEEN)).cloned());
+    }
+
+    pub fn add(&mut self, warnings: impl Iterator<Item = String>) {
+        self.lasting.extend(warnings);
+    }
+
+    pub fn watch_hidden(&mut self, columns: Vec<&'static str>) {
+        self.hidden = columns;
     }
 
     pub fn watch(&mut self, ordered: BTreeSet<Origin>) {
@@ -41,6 +51,7 @@ impl Warnings {
 
     pub fn observe(&mut self, object: &Object) {
         self.has_records = true;
+        self.lasting.extend(self.hidden.extract_if(.., |column| object.contains_key(*column)).map(hidden));
         self.ordered.iter_mut().for_each(|(origin, tally)| count_member(object, origin.fields(), tally));
     }
 
@@ -50,7 +61,7 @@ impl Warnings {
             let has_column = |fields: &&[Field]| type_at(fields, &path[..1]).is_some();
             type_at(schemas.into_iter().find(has_column)?, path)
         };
-        let mut warnings = self.earlier.clone();
+        let mut warnings = self.lasting.clone();
         for (origin, tally) in &self.ordered {
             if origin.is_extracted || matches!(type_at(&origin.path), Some(Type::Scalar(Scalar::String | Scalar::Json)))
             {
@@ -63,10 +74,18 @@ impl Warnings {
     }
 }
 
+fn hidden(column: &str) -> String {
+    format!(
+        "{column} is that of the query's own window, and hides the records' field: for the field, write _time if it is \
+         the --time-field, or else _data->>'{column}'"
+    )
+}
+
 fn unseen(field: &str) -> String {
     let advice = match field.to_ascii_lowercase().as_str() {
         "rowtime" => "for a record's time, use _time or SELECT STREAM",
         "approximate_arrival_time" => "use _arrival",
+        "window_start" | "window_end" => "only a query with --tumble, --window or --session has that column",
         "stream" => "for the keyword of SELECT STREAM, use capitals",
         _ => "check its spelling",
     };

@@ -99,6 +99,7 @@ async fn the_sql_sees_each_session_alone() {
 #[tokio::test]
 async fn kinesis_analytics_runs_as_written() {
     let step = "STEP(\"s\".ROWTIME BY INTERVAL '10' SECOND)";
+    let floor = "FLOOR((s.ROWTIME - TIMESTAMP '1970-01-01 00:00:00') SECOND / 10 TO SECOND)";
     let windows = "WINDOW w AS (PARTITION BY k RANGE INTERVAL '10' SECOND PRECEDING), r AS (ROWS 1 PRECEDING)";
     let local = Window { size_ms: 60_000, time_zone: "Asia/Kolkata".into(), ..ten_seconds() };
     assert_results(&[
@@ -114,6 +115,7 @@ async fn kinesis_analytics_runs_as_written() {
             tumbling(&format!("SELECT STREAM COUNT(*) AS n, {step} FROM s HAVING n > 1")),
             "{n:3,window_start:2026-02-25 13:20:00+00}",
         ),
+        (tumbling(&format!("SELECT STREAM COUNT(*) AS n FROM s GROUP BY {floor}")), "{n:3}{n:1}{n:1}"),
         (
             spec("SELECT STREAM FLOOR(ROWTIME TO MINUTE) AS t, COUNT(*) AS n FROM s", Some(local)),
             "{t:2026-02-25 18:50:00+05:30,n:5}",
@@ -187,7 +189,6 @@ async fn what_cannot_be_right_is_refused_with_advice() {
         ),
         (lookback("FROM (SELECT v FROM s)"), "must pass on _time"),
         (lookback("SELECT 1 AS _emit_at, v FROM s"), "needs a timestamp"),
-        (lookback("SELECT window_end FROM s"), "has no window_start"),
         (lookback("SELECT STREAM sum(v) OVER (ROWS 1 PRECEDING), nope(v) FROM s"), "(line 1, column 47)"),
         (lookback("SELECT k::INT FROM s"), "conversion error at line 1, column 9"),
         (sessions("SELECT k::INT FROM s"), "braid get s -n 1"),
@@ -200,6 +201,10 @@ async fn what_cannot_be_right_is_refused_with_advice() {
         (
             tumbling("SELECT STREAM k FROM s WINDOWED BY STAGGER (PARTITION BY k RANGE INTERVAL '1' MINUTE)"),
             "--session",
+        ),
+        (
+            tumbling("SELECT STREAM 1 FROM s GROUP BY FLOOR((ROWTIME - TIMESTAMP '2020-01-01') SECOND / 10 TO SECOND)"),
+            "write STEP(ROWTIME BY",
         ),
         (tumbling("CREATE OR REPLACE PUMP p AS INSERT INTO o SELECT STREAM k FROM s"), "--into"),
     ] {

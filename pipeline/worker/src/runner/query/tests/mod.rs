@@ -1,7 +1,9 @@
 //! `recovery`, `history`, `zones` and `watermark` test the pure part. The others test the engine with the real DuckDB.
 
+mod exactness;
 mod history;
 mod lookback;
+mod oracle;
 mod quoting;
 mod recovery;
 mod sql;

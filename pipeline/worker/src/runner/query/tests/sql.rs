@@ -126,6 +126,7 @@ async fn ordering_numbers_or_times_as_text_is_a_warning() {
         (windowed(since), r#"{"n":0}"#, Some(r#"TRY_CAST("t" AS TIMESTAMPTZ)"#)),
         (Query { schema: "t timestamp".into(), ..windowed(since) }, r#"{"n":1}"#, None),
         (windowed("SELECT max(ROWTIME) AS n FROM s"), r#"{"n":null}"#, Some("use _time")),
+        (spec("SELECT window_end AS n FROM s WHERE t IS NULL", None), r#"{"n":null}"#, Some("with --tumble")),
     ] {
         let output = run(spec, &records).await;
         assert_eq!((output[0].as_str(), output.len()), (row, 1 + usize::from(warning.is_some())), "{output:?}");
@@ -207,7 +208,6 @@ async fn bad_sql_is_refused_with_its_position() {
         (spec("SELECT lag(a) OVER () FROM s", None), "OVER needs a window", "line 1, column 8"),
         (spec("FROM s LIMIT 3", None), "LIMIT needs a window", "line 1, column 14"),
         (spec("FROM s a, s b", None), "reading a table twice needs a window", "line 1, column 11"),
-        (spec("SELECT window_start FROM s", None), "window_start needs a window", "line 1, column 8"),
     ] {
         let refusal = Engine::start(&spec, &QueryLimits::default()).await.map(drop).unwrap_err().0;
         assert!(refusal.contains(cause) && refusal.contains(position), "{}: {refusal}", spec.sql);
