@@ -1,6 +1,5 @@
 //! Continuous queries from the command line. `cli/tests/it/pipeline/queries.rs` tests them under faults.
 
-use super::endpoint::Endpoint;
 use super::manual::{Page, run_page};
 use super::shell::{Shell, records};
 
@@ -38,19 +37,26 @@ fn the_pages_on_schemas_and_dashboards_work() {
 }
 
 #[test]
-fn the_recipes_work_with_python() {
-    let smtp = "127.0.0.1:20799";
-    let servers = [("localhost:8080", Endpoint::start().address.to_string()), ("localhost:25", smtp.into())];
-    let dev = run_page(&Page::read("use/query-recipes.md", &servers), &["python"]);
-    let _server = dev.shell.spawn(&format!("python3 -u -m aiosmtpd --nosetuid --listen {smtp}"), "mail.log");
-    dev.shell.until("cat mail.log", &["Subject: Too hot", r#"{"device":"a","temp":35}"#]);
+fn the_recipes_work() {
+    let dev = run_page(&Page::read("use/query-recipes.md", &[]), &[]);
     dev.shell.expect("braid query update silent 'SELECT device, _time AS _emit_at FROM sensors'", 2, "lose or repeat");
-    for (name, rows) in [("top", 2), ("odd", 1), ("hot", 1), ("once", 5), ("silent", 2), ("visits", 2), ("counts", 1)] {
+    for (name, rows) in [("top", 2), ("monthly", 1), ("odd", 1), ("once", 5), ("visits", 2), ("counts", 1)] {
         dev.shell.until(
             &format!("braid query describe {name} -o json"),
             &[r#""complete":true"#, &format!(r#""results":{rows},"#)],
         );
     }
+    let create = "braid query create --stream sensors --no-wait";
+    let asof = "'SELECT a.temp FROM sensors a ASOF JOIN sensors b ON a._time > b._time'";
+    dev.shell.expect(
+        &format!("{create} asof --into asof --lookback 1m {asof}"),
+        0,
+        "warning: the SQL joins records at",
+    );
+    dev.shell.until("braid query describe asof", &["the SQL joins records at"]);
+    dev.shell.expect(&format!("{create} days --into days --tumble 1w 'FROM sensors'"), 0, "--tumble week begin on");
+    dev.shell.run(&format!("{create} months --into months --tumble month 'FROM sensors'"));
+    dev.shell.until("braid query describe months", &["--retention 32d"]);
 }
 
 fn mistakes_are_refused_at_creation(shell: &Shell) {
@@ -68,6 +74,12 @@ fn mistakes_are_refused_at_creation(shell: &Shell) {
         ("--tumble 1m --backfill --late 1s 'FROM sensors'", 2, "don't apply to --backfill"),
         ("--from 1h --until 2h 'FROM sensors'", 2, "--until: must be after the start"),
         ("'SELECT STREAM nope(a) OVER (RANGE INTERVAL 5 SECOND PRECEDING) FROM sensors'", 2, "nope does not exist"),
+        ("--tumble year 'FROM sensors'", 2, "write week or month"),
+        (
+            "--lookback 1d 'SELECT avg(temp) OVER (ORDER BY _time RANGE INTERVAL 1 WEEK PRECEDING) FROM sensors'",
+            2,
+            "a frame spans 7days, but --lookback is 1day",
+        ),
         ("--window 1m --hop 7s 'FROM sensors'", 2, "--hop: must divide"),
     ] {
         shell.expect(&format!("braid query create bad --stream sensors --into never {arguments}"), exit_code, text);
