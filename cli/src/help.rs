@@ -17,7 +17,7 @@ Something is wrong:
 /// Each heading ends with "Commands", as in a subcommand's help. Tests find the commands by that.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Stream Commands", &["stream", "shard", "scale", "put", "get", "tail", "generate", "consumer", "group", "kcl"]),
-    ("SQL Commands", &["sql", "query", "schema", "reference", "dashboard"]),
+    ("SQL Commands", &["sql", "query", "alert", "schema", "reference", "dashboard"]),
     ("Pipeline Commands", &["agent", "source", "delivery", "trigger", "channel"]),
     ("Device Commands", &["thing", "rule", "job", "tunnel", "device"]),
     ("Server Commands", &["dev", "node", "worker", "gateway", "console"]),

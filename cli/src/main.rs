@@ -26,9 +26,9 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, agent, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery, dev,
-    device, doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource, rule,
-    scale, schema, shard, source, sql, storage, stream, tail, thing, trigger, tunnel, worker,
+    access, agent, alert, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery,
+    dev, device, doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource,
+    rule, scale, schema, shard, source, sql, storage, stream, tail, thing, trigger, tunnel, worker,
 };
 use connect::Endpoints;
 use exit::{Exit, Failure};
@@ -105,6 +105,8 @@ enum Command {
     Trigger(trigger::Command),
     #[command(subcommand)]
     Query(query::Command),
+    #[command(subcommand)]
+    Alert(alert::Command),
     /// Manage the S3 deliveries that Kinesis' CreateChannel has made
     #[command(subcommand)]
     Channel(resource::Verb),
@@ -233,6 +235,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
         Command::Source(command) => source::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
+        Command::Alert(command) => alert::run(command, &endpoints, output).await,
         Command::Query(command) => query::run(command, &endpoints, output).await,
         Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,
         Command::Worker(args) => worker::run(args, &endpoints, output),

@@ -22,6 +22,7 @@ STORED_BY = {
     "level 17": "stream update ledger --deletion-protection on",
     "level 18": "access role set guests",
     "level 19": "source create store",
+    "level 20": "alert create hot",
     "admin/backup/src/store.rs 3": "backup create backup",
     "core/log/src/checkpoint.rs 1": "put bulk",
     "core/log/src/frame.rs 1": "put clicks",

@@ -98,6 +98,9 @@ stream delete deleted
     --password-file secret --exclude-table 'tmp_*' --exclude-column users.pin \
     --copy-to postgres://braid@db.invalid/copy --copy-drops
 19 delivery create store --stream store --paused --copy-of store --to postgres://braid@db.invalid/second
+20 alert create hot --stream events --paused --by device --when 'temp > 30' --for 1m --resolve-after 5m \
+    --to https://hook.invalid/hot --template '{"text": "{{title}}"}' --label severity=page --token-file secret
+20 alert create dead --stream events --paused --by device --silent 15m --forget 7d --to mailto:ops@example.invalid
 15 stream create scaled --shards 1 --retention 8760h
 15 put scaled --file lines --producer before-split
 15 shard split scaled 0

@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use braid_client::Client;
-use braid_env::time::wall_ms;
-use braid_pipeline::{Chart, ChartKind};
-use braid_sql::{Access, Error, Limits, Live, LiveQuery, LiveResult, Progress, Relation, Report, Rows, Statement};
+use braid_env::time::{from_unix_ms, wall_ms};
+use braid_pipeline::{Chart, ChartKind, Dashboard};
+use braid_sql::{
+    Access, Error, Limits, Live, LiveQuery, LiveResult, Progress, Relation, Report, Rows, Source, Statement,
+};
 use futures_util::future::{join_all, try_join_all};
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
@@ -46,6 +48,7 @@ pub struct Boards {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     range: Duration,
+    until_ms: Option<u64>,
     relations: Vec<Relation>,
     queries: Vec<LiveQuery>,
 }
@@ -64,22 +67,36 @@ struct Board {
 struct Frame {
     begun_ms: u64,
     results: Option<Result<Vec<LiveResult>, ApiError>>,
+    newest_ms: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Serialize, TS)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum ChartData {
-    Loading { read: u64, total: u64 },
-    Ready { age_ms: u64, result: Rows, streams: Vec<Report> },
-    Failed { problem: ApiError },
+    Loading {
+        read: u64,
+        total: u64,
+    },
+    /// `now_ms` is by the console's clock, because a browser's may be wrong. `newest_ms` has each stream's last arrival.
+    Ready {
+        now_ms: u64,
+        age_ms: u64,
+        result: Rows,
+        streams: Vec<Report>,
+        newest_ms: BTreeMap<String, u64>,
+    },
+    Failed {
+        problem: ApiError,
+    },
 }
 
 impl Boards {
     /// Waits for the next refresh. Returns something for each chart.
-    pub async fn view(&self, client: &Client, range: Duration, charts: &[Chart]) -> Vec<ChartData> {
+    pub async fn view(&self, client: &Client, shown: &Dashboard) -> Vec<ChartData> {
         let (mut groups, mut data) = (BTreeMap::<_, Vec<(LiveQuery, usize)>>::new(), BTreeMap::new());
-        for (index, Chart { sql, kind, .. }) in charts.iter().enumerate() {
-            let query = LiveQuery { sql: sql.clone(), thins: *kind == ChartKind::Line, rows_max: ROWS_MAX };
+        for (index, Chart { sql, kind, series, .. }) in shown.charts.iter().enumerate() {
+            let series = series.clone().unwrap_or_default();
+            let query = LiveQuery { sql: sql.clone(), thins: *kind == ChartKind::Line, rows_max: ROWS_MAX, series };
             match self.tables(sql).await {
                 Ok(tables) => groups.entry(tables).or_default().push((query, index)),
                 Err(problem) => drop(data.insert(index, ChartData::Failed { problem })),
@@ -88,7 +105,7 @@ impl Boards {
         let views = groups.into_iter().map(|(tables, mut group)| async move {
             group.sort();
             let (queries, indexes): (Vec<_>, Vec<_>) = group.into_iter().unzip();
-            let viewed = self.view_board(client, range, tables, queries).await;
+            let viewed = self.view_board(client, shown, tables, queries).await;
             let viewed = viewed.unwrap_or_else(|problem| vec![ChartData::Failed { problem }; indexes.len()]);
             indexes.into_iter().zip(viewed)
         });
@@ -114,13 +131,15 @@ impl Boards {
     async fn view_board(
         &self,
         client: &Client,
-        range: Duration,
+        shown: &Dashboard,
         tables: Vec<String>,
         queries: Vec<LiveQuery>,
     ) -> Result<Vec<ChartData>, ApiError> {
         let relations =
             try_join_all(Vec::from_iter(tables.iter().map(|name| Relation::authorize(client, name, READER)))).await?;
-        let (count, mut board) = (queries.len(), self.board(Key { range, relations, queries })?);
+        let count = queries.len();
+        let range = Duration::from_secs(shown.range_s);
+        let mut board = self.board(Key { range, until_ms: shown.until_ms, relations, queries })?;
         board.frames.mark_unchanged();
         // If it is full, another viewer has asked already.
         let _ = board.requests.try_send(client.clone());
@@ -129,9 +148,11 @@ impl Boards {
         let Some(results) = frame.results.clone() else {
             return Ok(vec![ChartData::Loading { read: board.progress.read(), total: board.progress.total() }; count]);
         };
+        let now_ms = wall_ms();
         let to_data = |result: LiveResult| match result {
             Ok((result, streams)) => {
-                ChartData::Ready { age_ms: wall_ms().saturating_sub(frame.begun_ms), result, streams }
+                let age_ms = now_ms.saturating_sub(frame.begun_ms);
+                ChartData::Ready { now_ms, age_ms, result, streams, newest_ms: frame.newest_ms.clone() }
             }
             Err(message) => ChartData::Failed { problem: ApiError::invalid(message) },
         };
@@ -187,7 +208,8 @@ async fn serve(
                 live =
                     Some(Live::start(&key.queries, &key.relations, key.range, limits(), sql::RESULT_BYTES_MAX).await?);
             }
-            live.as_mut().expect("it has started").refresh(sql::source(client, READER), progress).await
+            let source = Source { until: key.until_ms.map(from_unix_ms), ..sql::source(client, READER) };
+            live.as_mut().expect("it has started").refresh(source, progress).await
         };
         let results = results.await;
         let pause = match &results {
@@ -205,7 +227,8 @@ async fn serve(
             }
             error => error.into(),
         });
-        frames.send_replace(Frame { begun_ms, results: Some(results) });
+        let newest_ms = live.as_ref().map(Live::newest_arrivals).unwrap_or_default();
+        frames.send_replace(Frame { begun_ms, results: Some(results), newest_ms });
         // On the second, so that a page's boards refresh together.
         sleep(pause.max(Duration::from_millis(
             (begun_ms - begun_ms % TICK_MS + TICK_MS + 1).saturating_sub(wall_ms()).min(TICK_MS),

@@ -1,4 +1,4 @@
-//! Gets the spec of a delivery or a query ready to be stored: finds its tables and schemas, and tries it on stored records.
+//! Gets the spec of a delivery, a query or an alert ready to be stored: finds its tables and schemas, and tries it on stored records.
 //!
 //! Invariant: only [`create_output`] changes the cluster.
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 use braid_client::{Client, Reason, Record, StreamSettings};
 use braid_env::time::{unix_ms, wall_ms};
 use braid_pipeline::trial::{Outcome, Sample, Trial};
-use braid_pipeline::{DeclaredSchema, Delivery, Destination, Format, JoinedStream, Message, Query, Spec};
+use braid_pipeline::{Alert, DeclaredSchema, Delivery, Destination, Format, JoinedStream, Message, Query, Spec};
 use braid_schema::Declaration;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -97,8 +97,7 @@ pub async fn try_query(client: &Client, spec: &mut Query, wants_rows: bool) -> R
         trial.samples.push(if wants_rows {
             samples(client, &stream).await?
         } else {
-            // The caller need not be allowed to fetch, and `describe` has the warnings too.
-            timeout(SAMPLE_TIMEOUT, samples(client, &stream)).await.ok().and_then(Result::ok).unwrap_or_default()
+            samples_if_any(client, &stream).await
         });
     }
     for name in &spec.references {
@@ -109,6 +108,24 @@ pub async fn try_query(client: &Client, spec: &mut Query, wants_rows: bool) -> R
     }
     let outcome: Outcome = ask("try-query", &trial).await?;
     *spec = Query::from_bytes(&outcome.spec)?;
+    Ok(outcome)
+}
+
+/// Without a `version`, a stored alert keeps its own, and a new one takes the newest.
+pub async fn type_alert(
+    client: &Client,
+    spec: &mut Alert,
+    version: Option<Version>,
+    is_new: bool,
+) -> Result<(), Error> {
+    choose(client, &spec.stream, &mut spec.declared, version.or(is_new.then_some(Version::Any))).await
+}
+
+/// Like [`try_query`].
+pub async fn try_alert(client: &Client, spec: &mut Alert) -> Result<Outcome, Error> {
+    let samples = vec![samples_if_any(client, &spec.stream).await];
+    let outcome: Outcome = ask("try-alert", &Trial { spec: spec.encode_to_vec(), samples, ..Trial::default() }).await?;
+    *spec = Alert::from_bytes(&outcome.spec)?;
     Ok(outcome)
 }
 
@@ -162,6 +179,11 @@ async fn choose(
         fetched => fetched?,
     };
     Ok(())
+}
+
+/// The caller need not be allowed to fetch, and `describe` has the warnings too.
+async fn samples_if_any(client: &Client, stream: &str) -> Vec<Sample> {
+    timeout(SAMPLE_TIMEOUT, samples(client, stream)).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 async fn samples(client: &Client, stream: &str) -> Result<Vec<Sample>, Error> {

@@ -26,6 +26,7 @@
 // This crate does not run in the simulator: it may use clocks directly.
 #![allow(clippy::disallowed_methods)]
 
+pub mod alerts;
 pub mod cluster;
 pub mod consumers;
 pub mod doctor;

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod agent;
+pub mod alert;
 pub mod audit;
 pub mod backup;
 pub mod balancer;

@@ -118,6 +118,9 @@ pub struct TestArgs {
     /// What clientid() returns
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
+    /// What thingname() returns [default: null]
+    #[arg(long, value_name = "NAME")]
+    thing: Option<String>,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -294,7 +297,8 @@ async fn test(args: TestArgs, endpoints: &Endpoints, format: Format) -> Result<(
     if let Some(filter) = rule.query.filter.as_ref().filter(|filter| !matches(filter, &args.topic)) {
         return Err(Failure::new(Exit::Refused, format!("the topic does not match FROM '{filter}'")));
     }
-    let input = Input::new(&args.topic, &payload, args.client_id.as_deref(), "test", wall_ms());
+    let mut input = Input::new(&args.topic, &payload, args.client_id.as_deref(), "test", wall_ms());
+    input.thing = args.thing.as_deref();
     let result = rule.query.evaluate(&input).map_err(Failure::failed)?;
     let result = result.ok_or_else(|| Failure::new(Exit::Refused, "WHERE is not true for this message"))?;
     let (effects, failures) = rule.evaluate(&input);

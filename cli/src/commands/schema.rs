@@ -253,7 +253,7 @@ fn warn_of_ambiguities(declaration: &Declaration, records: &[Record], format: Fo
 
 /// As far as the caller may see them.
 async fn name_other_readers(client: &Client, stream: &str, new: &Declaration, format: Format) {
-    for kind in ["query", "delivery"] {
+    for kind in ["query", "alert", "delivery"] {
         for resource in client.resources(kind).list().await.unwrap_or_default() {
             let (spec, name) = (spec_json(&resource).unwrap_or_default(), &resource.name);
             if [&spec, &spec["joined"]]

@@ -59,15 +59,7 @@ pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Fail
 /// Hands it the cluster's endpoints. With `check`, it only checks its configuration.
 pub fn become_program(mut command: Command, check: bool, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let program = PathBuf::from(command.get_program());
-    if !endpoints.given.is_empty() {
-        command.env("BRAID_ENDPOINT", endpoints.given.join(","));
-    }
-    if let Some(file) = &endpoints.ca {
-        command.env("BRAID_CA", file);
-    }
-    if let Some(file) = &endpoints.key_file {
-        command.env("BRAID_KEY_FILE", file).env_remove("BRAID_KEY");
-    }
+    name_cluster(&mut command, endpoints);
     let unstarted = |error: std::io::Error| Failure::failed(format!("can't run {}: {error}", program.display()));
     if !check {
         return Err(unstarted(command.exec()));
@@ -79,6 +71,19 @@ pub fn become_program(mut command: Command, check: bool, endpoints: &Endpoints, 
     match format {
         Format::Json => Ok(print_json(&serde_json::json!({ "valid": true }))?),
         Format::Table => Ok(print_line(String::from_utf8_lossy(&output.stdout).trim())?),
+    }
+}
+
+/// Passes on what the flags say about the cluster. The program inherits the environment.
+pub fn name_cluster(command: &mut Command, endpoints: &Endpoints) {
+    if !endpoints.given.is_empty() {
+        command.env("BRAID_ENDPOINT", endpoints.given.join(","));
+    }
+    if let Some(file) = &endpoints.ca {
+        command.env("BRAID_CA", file);
+    }
+    if let Some(file) = &endpoints.key_file {
+        command.env("BRAID_KEY_FILE", file).env_remove("BRAID_KEY");
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use braid_pipeline::{check_document, harm};
+use braid_pipeline::{Dashboard, check_document, harm};
 use braid_stream::catalog::{ChangeDocument, DocumentError, DocumentKey, DocumentKind, DocumentVersion};
 use braid_stream::{CatalogCommand, Level, StreamName};
 
@@ -40,6 +40,10 @@ impl Documents {
         change.check_size()?;
         if let Some(body) = &change.body {
             check_document(change.key.kind, body).map_err(|reason| Error::invalid("body", reason))?;
+            if change.key.kind == DocumentKind::Dashboard {
+                let dashboard = Dashboard::parse(body).expect("it has passed the check");
+                self.cluster.in_force(dashboard.level()).await?;
+            }
         }
         let found = self.cluster.current_catalog(call).await?.state(|catalog| harm::of_document(catalog, &change));
         let harms = harms::admit(&self.access, call, &change.key.name, &found, refuse_harm)?;

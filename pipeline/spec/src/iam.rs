@@ -100,3 +100,18 @@ pub(crate) const SOURCE: IamNames = IamNames {
     untag: "braid:UntagSource",
     list_tags: "braid:ListTagsForSource",
 };
+
+pub(crate) const ALERT: IamNames = IamNames {
+    service: "braid",
+    resource_type: "alert",
+    create: "braid:CreateAlert",
+    update: "braid:UpdateAlert",
+    describe: "braid:DescribeAlert",
+    list: "braid:ListAlerts",
+    delete: "braid:DeleteAlert",
+    pause: "braid:PauseAlert",
+    resume: "braid:ResumeAlert",
+    tag: "braid:TagAlert",
+    untag: "braid:UntagAlert",
+    list_tags: "braid:ListTagsForAlert",
+};

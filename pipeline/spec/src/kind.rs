@@ -12,7 +12,7 @@ use url::{Position, Url};
 
 use crate::iam::{self, IamNames};
 use crate::limits::{FUNCTION_NAME_CHARS_MAX, URL_BYTES_MAX};
-use crate::{Delivery, Query, Reset, Source, Trigger};
+use crate::{Alert, Delivery, Query, Reset, Source, Trigger};
 
 /// To add a kind, implement [`Spec`] and list it here. Its actions need rows in the node's table of operations.
 pub const KINDS: &[Kind] = &[
@@ -22,6 +22,7 @@ pub const KINDS: &[Kind] = &[
     // Kinesis' channels are deliveries with names and actions of their own.
     Kind { name: "channel", ..Kind::new::<Delivery>(iam::CHANNEL) },
     Kind::new::<Source>(iam::SOURCE),
+    Kind::new::<Alert>(iam::ALERT),
 ];
 
 /// Why a spec is refused.
@@ -129,6 +130,7 @@ impl Kind {
     pub fn level(&self, spec: &[u8]) -> Level {
         match self.name {
             Query::KIND => Query::decode(spec).unwrap_or_default().level(),
+            Alert::KIND => Level::ALERTS,
             Source::KIND => Source::decode(spec).unwrap_or_default().level(),
             Trigger::KIND => Trigger::decode(spec).unwrap_or_default().level(),
             _ => Delivery::decode(spec).unwrap_or_default().level(),

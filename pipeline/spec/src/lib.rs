@@ -1,8 +1,9 @@
-//! The specs of deliveries, triggers, queries and sources: their defaults, limits and checks, and the formats that workers store.
+//! The specs of deliveries, triggers, queries, alerts and sources: their defaults, limits and checks, and the formats that workers store.
 //!
 //! Nodes, workers and the CLI share this crate, so they agree on what a spec means. It does no I/O. Specs gain fields,
 //! so end a struct literal with `..Default::default()`.
 
+pub mod alert;
 mod blocker;
 #[doc(hidden)]
 pub mod change;
@@ -37,17 +38,18 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/braid.pipeline.v1.rs"));
 }
 
+pub use alert::Transition;
 pub use blocker::Blocker;
-pub use dashboard::{Chart, ChartKind, Dashboard};
+pub use dashboard::*;
 pub use document::{DocumentActions, check_document};
 pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Column, Compression, Counts, DatabaseCopy, Decision, DeclaredSchema, Delivery, Difference, Files, Format, Http,
-    Iceberg, JoinedStream, KeyRenaming, Loaded, OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Query,
-    QueryProgress, QueryShard, RecordMark, ReferenceMark, Reset, Resolutions, Rotation, Session, Source,
-    SourceProgress, SourceTable, TableShape, TrackedTable, Tracking, Transform, Trigger, Upsert, Verification,
+    Alert, AlertProgress, Column, Compression, Counts, DatabaseCopy, Decision, DeclaredSchema, Delivery, Difference,
+    Files, Format, Http, Iceberg, JoinedStream, KeyRenaming, Loaded, OpenSearch, PendingBatch, PendingStep, Postgres,
+    Progress, Query, QueryProgress, QueryShard, RecordMark, ReferenceMark, Reset, Resolutions, Rotation, Session,
+    Source, SourceProgress, SourceTable, TableShape, TrackedTable, Tracking, Transform, Trigger, Upsert, Verification,
     VerifyRequest, Window,
 };
 pub use iam::IamNames;

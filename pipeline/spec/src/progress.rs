@@ -1,6 +1,6 @@
 //! Adds up the totals of batches and shards.
 
-use std::ops::Add;
+use std::ops::{Add, Sub};
 
 use crate::Counts;
 
@@ -13,6 +13,20 @@ impl Add for Counts {
             failed: self.failed + other.failed,
             filtered: self.filtered + other.filtered,
             expired: self.expired + other.expired,
+        }
+    }
+}
+
+/// What was added to earlier totals.
+impl Sub for Counts {
+    type Output = Counts;
+
+    fn sub(self, earlier: Counts) -> Counts {
+        Counts {
+            delivered: self.delivered - earlier.delivered,
+            failed: self.failed - earlier.failed,
+            filtered: self.filtered - earlier.filtered,
+            expired: self.expired - earlier.expired,
         }
     }
 }

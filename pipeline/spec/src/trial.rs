@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Transition;
+
 /// The most rows and failures of an outcome.
 pub const SHOWN_MAX: usize = 20;
 
@@ -36,4 +38,11 @@ pub struct Outcome {
     pub warnings: Vec<String>,
     pub rows: Vec<String>,
     pub failures: Vec<String>,
+}
+
+/// A line that the test of an alert prints.
+#[derive(Serialize, Deserialize)]
+pub enum AlertEvent {
+    Transition(Transition),
+    End { records: u64, failed: u64, first_failure: Option<String>, untracked: u64, warnings: Vec<String> },
 }

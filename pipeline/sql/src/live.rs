@@ -1,4 +1,4 @@
-//! Runs the same queries again and again over a time range that moves with the clock.
+//! Runs the same queries again and again over a time range that moves with the clock, or has a fixed end.
 //!
 //! ```text
 //!  new records ─▶ scan ─▶ lines ─┬▶ a table in DuckDB ─▶ a view of the range ─▶ each query
@@ -34,6 +34,8 @@ pub struct LiveQuery {
     /// See [`Statement::points`](crate::Statement::points).
     pub thins: bool,
     pub rows_max: usize,
+    /// Columns that name series although they hold numbers.
+    pub series: Vec<String>,
 }
 
 /// A query's rows, and what its streams have held since the first refresh. Or why it fails.
@@ -118,10 +120,11 @@ impl Live {
         })
     }
 
-    /// Reads what is new, and runs the queries. It sets the source's time range. Not cancel-safe.
+    /// Reads what is new, and runs the queries. The range ends at the source's `until`, which must be the same each
+    /// time. Not cancel-safe.
     pub async fn refresh(&mut self, mut source: Source, progress: &Arc<Progress>) -> Result<Vec<LiveResult>, Error> {
-        let since = SystemTime::now() - self.range;
-        (source.since, source.until) = (Some(since), None);
+        let since = source.until.unwrap_or_else(SystemTime::now) - self.range;
+        source.since = Some(since);
         self.streams.iter_mut().try_for_each(|stream| stream.expire(since))?;
         progress.restart(self.streams.iter().flat_map(|stream| &stream.segments).map(|segment| segment.bytes).sum());
         self.reopen().await?;
@@ -145,6 +148,12 @@ impl Live {
             }
         }
         Ok(results)
+    }
+
+    /// For each stream with a record before the range's end: when the newest arrived, in ms, rounded up to a second.
+    pub fn newest_arrivals(&self) -> BTreeMap<String, u64> {
+        let arrivals = self.streams.iter().map(|stream| (stream.table.stream.clone(), stream.cursor.newest_ms()));
+        arrivals.filter(|(_, newest_ms)| *newest_ms > 0).collect()
     }
 
     /// Returns whether an error had ended DuckDB.
@@ -182,13 +191,14 @@ impl Live {
             return Err(message.clone());
         }
         let tables = Vec::from_iter(self.streams.iter().map(|stream| &stream.table));
-        let rows =
-            rows::select(&mut self.session, &parsed.text, wanted.rows_max, wanted.thins).await.map_err(|error| {
-                let needs_types = matches!(&error, braid_duckdb::Error::Sql(error) if error.kind == "binder")
-                    && self.references.is_empty();
-                let retry = (!needs_types).then(|| Instant::now() + RETRY_INTERVAL);
-                failure.insert((explain(error, &parsed.text, &tables).to_string(), retry)).0.clone()
-            })?;
+        let selected =
+            rows::select_series(&mut self.session, &parsed.text, wanted.rows_max, wanted.thins, &wanted.series);
+        let rows = selected.await.map_err(|error| {
+            let needs_types = matches!(&error, braid_duckdb::Error::Sql(error) if error.kind == "binder")
+                && self.references.is_empty();
+            let retry = (!needs_types).then(|| Instant::now() + RETRY_INTERVAL);
+            failure.insert((explain(error, &parsed.text, &tables).to_string(), retry)).0.clone()
+        })?;
         let report = |table: &Table| {
             let mut report = table.report();
             report.warnings.retain(|warning| warning.column.as_ref().is_none_or(|column| projection.includes(column)));

@@ -30,7 +30,28 @@ pub fn warnings(tree: &Value, projection: &Projection, table: &Table) -> Vec<War
         let problem = format!("the query names {name}, so NATURAL JOIN also matches it: list the columns with USING");
         warnings.push(warning("natural_join", table.contents.rows, name.to_owned(), problem));
     }
+    if table.contents.rows > 1 && picks_by_arrival(tree) {
+        let problem = "records of one batch have the same _arrival: pick by (_arrival, _sequence_number)".to_owned();
+        warnings.push(warning("tied_order", table.contents.rows, "_arrival".to_owned(), problem));
+    }
     warnings
+}
+
+/// Whether the query has a call such as `arg_max(temp, _arrival)`, which returns any record of the last batch.
+fn picks_by_arrival(node: &Value) -> bool {
+    match node {
+        Value::Array(items) => items.iter().any(picks_by_arrival),
+        Value::Object(fields) => is_pick_by_arrival(node) || fields.values().any(picks_by_arrival),
+        _ => false,
+    }
+}
+
+fn is_pick_by_arrival(node: &Value) -> bool {
+    const PICKS: [&str; 6] = ["arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by"];
+    let function = node["function_name"].as_str().unwrap_or_default();
+    let order = node["arguments"][1]["expression"]["column_names"].as_array();
+    let column = order.and_then(|path| path.last()?.as_str()).unwrap_or_default();
+    PICKS.iter().any(|pick| pick.eq_ignore_ascii_case(function)) && column.eq_ignore_ascii_case("_arrival")
 }
 
 /// The column, the count of its numbers or times, and the problem, if DuckDB has these values as text.

@@ -26,6 +26,8 @@ pub struct Rows {
 pub struct Whole {
     pub rows: u64,
     pub series: u64,
+    /// Each series has kept only its extremes in each span of the axis that is this wide.
+    pub span: Option<f64>,
 }
 
 #[derive(Clone, Debug, Serialize, TS)]
@@ -34,6 +36,8 @@ pub struct Column {
     pub name: String,
     pub sql_type: String,
     pub is_number: bool,
+    /// A chart draws it. The other columns after the first name the series.
+    pub is_value: bool,
 }
 
 #[derive(Deserialize)]
@@ -48,7 +52,19 @@ pub async fn describe(session: &mut Session, query: &str) -> Result<Vec<Column>,
 
 /// With `thins`, a result with an axis and numbers gives its points instead of its first rows.
 pub async fn select(session: &mut Session, query: &str, rows_max: usize, thins: bool) -> Result<Rows, Error> {
-    let columns = describe(session, query).await?;
+    select_series(session, query, rows_max, thins, &[]).await
+}
+
+/// Like [`select`], but the columns in `series` count as names even if they hold numbers.
+pub async fn select_series(
+    session: &mut Session,
+    query: &str,
+    rows_max: usize,
+    thins: bool,
+    series: &[String],
+) -> Result<Rows, Error> {
+    let mut columns = describe(session, query).await?;
+    mark_series(&mut columns, series);
     let names = Vec::from_iter((0..columns.len()).map(|index| format!("c{index}")));
     let table = format!("{} braid_result({})", subquery(query), names.join(", "));
     let cells = format!("[{}::VARCHAR] AS cells", names.join("::VARCHAR, "));
@@ -63,6 +79,18 @@ pub async fn select(session: &mut Session, query: &str, rows_max: usize, thins: 
     Ok(Rows { columns, rows: rows.into_iter().take(rows_max).map(|row| row.cells).collect(), has_more, whole })
 }
 
+/// An id also names a series, unless a chart would have no other values.
+fn mark_series(columns: &mut [Column], series: &[String]) {
+    for column in columns.iter_mut() {
+        column.is_value &= !series.iter().any(|name| name.eq_ignore_ascii_case(&column.name));
+    }
+    if columns.iter().skip(1).any(|column| column.is_value && !column.is_id()) {
+        for column in columns {
+            column.is_value &= !column.is_id();
+        }
+    }
+}
+
 /// Min-max decimation: each series keeps its ends, and the lowest and highest row of each span of the axis, so no spike is
 /// lost. A span's width is a power of two, so that a moving range keeps its points.
 fn points(columns: &[Column], table: &str, cells: &str) -> Option<String> {
@@ -71,7 +99,7 @@ fn points(columns: &[Column], table: &str, cells: &str) -> Option<String> {
         column if column.is_number => "c0::DOUBLE",
         _ => return None,
     };
-    let others = |is_number| (1..columns.len()).filter(move |index| columns[*index].is_number == is_number);
+    let others = |is_value| (1..columns.len()).filter(move |index| columns[*index].is_value == is_value);
     let extremes = others(true).take(SERIES_MAX).map(|index| format!("arg_min(n, c{index}), arg_max(n, c{index})"));
     let extremes = Some(Vec::from_iter(extremes)).filter(|extremes| !extremes.is_empty())?;
     let labels = String::from_iter(others(false).map(|index| format!("c{index}, "))) + "0";
@@ -84,7 +112,7 @@ fn points(columns: &[Column], table: &str, cells: &str) -> Option<String> {
          scale AS (SELECT CASE WHEN sum(size) > {POINTS_MAX} THEN pow(2, ceil(log2(greatest((max(high) - min(low)) * count(*) / {spans}, 1e-9)))) END AS width FROM shown), \
          picks AS (SELECT unnest([{extremes}]) AS n FROM braid_all SEMI JOIN shown USING (s), scale GROUP BY s, coalesce(floor(x / width), n) \
            UNION ALL SELECT unnest(ends) FROM shown) \
-         SELECT {cells}, (SELECT json_object('rows', sum(size)::BIGINT, 'series', count(*)) FROM series) AS whole \
+         SELECT {cells}, (SELECT json_object('rows', sum(size)::BIGINT, 'series', count(*), 'span', (FROM scale)) FROM series) AS whole \
          FROM braid_all SEMI JOIN picks USING (n) ORDER BY x, n"
     ))
 }
@@ -96,7 +124,13 @@ impl Column {
         let is_number = sql_type.ends_with("INT")
             || matches!(sql_type.as_str(), "INTEGER" | "UINTEGER" | "FLOAT" | "DOUBLE")
             || sql_type.starts_with("DECIMAL") && sql_type.ends_with(')');
-        Column { name: text("column_name"), sql_type, is_number }
+        Column { name: text("column_name"), sql_type, is_number, is_value: is_number }
+    }
+
+    fn is_id(&self) -> bool {
+        let lowercase = self.name.to_ascii_lowercase();
+        let is_named_id = lowercase == "id" || lowercase.ends_with("_id") || self.name.ends_with("Id");
+        is_named_id && self.sql_type.contains("INT")
     }
 
     fn is_time(&self) -> bool {

@@ -38,7 +38,7 @@ pub struct Report {
 #[derive(Clone, Debug, Serialize, TS)]
 #[ts(rename = "SqlWarning")]
 pub struct Warning {
-    /// `not_json`, `mismatch`, `non_finite`, `rounded`, `renamed`, `expired`, `text_order` or `natural_join`.
+    /// `not_json`, `mismatch`, `non_finite`, `rounded`, `renamed`, `expired`, `text_order`, `tied_order` or `natural_join`.
     pub kind: &'static str,
     pub records: u64,
     /// Unless it is about whole records.

@@ -11,6 +11,7 @@ use braid_s3::{Address, Credentials, Options, S3};
 use braid_stream::limits::MIB;
 use serde::Deserialize;
 
+use crate::sinks::notifications::Smtp;
 use crate::stall::Stall;
 
 /// Below this, the program itself and one large record would not fit.
@@ -54,6 +55,8 @@ pub struct Config {
     pub buckets: BTreeMap<String, Bucket>,
     pub functions: BTreeMap<String, Function>,
     pub queries: QueryLimits,
+    /// The server for alerts' mail.
+    pub smtp: Option<Smtp>,
 }
 
 /// What continuous queries may use, beside `memory_bytes`.
@@ -112,6 +115,7 @@ impl Default for Config {
             buckets: BTreeMap::new(),
             functions: BTreeMap::new(),
             queries: QueryLimits::default(),
+            smtp: None,
         }
     }
 }
@@ -197,6 +201,10 @@ impl Config {
         {
             return Err(format!("buckets.{name}: the endpoint must begin with https:// or http://"));
         }
+        if let Some(smtp) = &mut config.smtp {
+            smtp.check().map_err(|reason| format!("smtp: {reason}"))?;
+            smtp.password_file = smtp.password_file.take().map(|file| base.join(file));
+        }
         let keys = config.buckets.values_mut().flat_map(|bucket| &mut bucket.key_file);
         let functions = config.functions.values_mut().map(|function| &mut function.directory);
         for path in config.directories.iter_mut().chain(&mut config.ca_file).chain(keys).chain(functions) {
@@ -207,6 +215,7 @@ impl Config {
 
     /// For `--check`. A running worker lets only the resources wait that need a missing file.
     pub fn check_files(&self) -> Result<(), Stall> {
+        self.smtp.as_ref().map(Smtp::password).transpose()?;
         for (name, bucket) in &self.buckets {
             bucket.check(name).map_err(|error| Stall(format!("buckets.{name}: {error}")))?;
         }
@@ -265,6 +274,8 @@ mod tests {
             ("buckets.lake.endpoint = 'localhost:8333'", "buckets.lake: the endpoint must begin"),
             ("queries.sql_bytes = '1MiB'", "queries.sql_bytes must be at least"),
             ("queries.sql_timeout = 30", "line 1: expected \"1s\" to"),
+            ("smtp = { host = 'mail', from = 'Braid <a@b>' }", "smtp: from: \"Braid <a@b>\" is not a plain address"),
+            ("smtp = { host = 'mail', from = 'a@b', user = 'a' }", "smtp: user and password_file need each other"),
             ("[functions.notify]", "functions.notify has no command"),
             ("[functions.notify.environment]\nTOKEN = 'sesame", "line 2: "),
         ] {

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use braid_client::{Assignment, Client, ErrorKind, Resource, WorkerReport};
-use braid_pipeline::{Query, Spec};
+use braid_pipeline::{Alert, Query, Spec};
 use braid_runner::supervisor::{HEARTBEAT_INTERVAL, Supervisor, log_change, may_run};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -48,7 +48,8 @@ impl Service {
                 self.worker.peers.replace(&assignments);
                 assignments.retain(may_run);
                 let resources = assignments.iter().map(|assignment| &assignment.resource);
-                self.queries.send_replace(resources.filter(|resource| resource.kind == Query::KIND).cloned().collect());
+                let queries = resources.filter(|resource| [Query::KIND, Alert::KIND].contains(&resource.kind.as_str()));
+                self.queries.send_replace(queries.cloned().collect());
                 assignments.retain(|Assignment { resource, .. }| !self.yielded.borrow().contains(&resource.uid));
                 supervisor.reconcile(assignments, &self.worker, runner::run);
             }

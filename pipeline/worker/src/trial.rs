@@ -1,14 +1,15 @@
-//! The subcommands with which `braid` and the console try a spec. They reach neither the cluster nor a destination.
+//! The subcommands with which `braid` and the console try a spec. They reach no destination, and only `test-alert` reads from the cluster.
 
 use std::io::{self, Read};
 
+use braid_client::Client;
 use braid_pipeline::trial::{Outcome, SHOWN_MAX, Trial};
 use braid_pipeline::{Delivery, Spec};
 use braid_runner::transforms::{decode, split};
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::runner::query::check;
+use crate::runner::query::{alert, check};
 use crate::stall::Stall;
 use crate::transforms::jq::Jq;
 
@@ -23,9 +24,18 @@ pub enum Command {
     TryQuery,
     #[command(hide = true)]
     TryDelivery,
+    #[command(hide = true)]
+    TryAlert,
+    #[command(hide = true)]
+    TestAlert {
+        #[arg(long)]
+        alert: String,
+        #[arg(long)]
+        until_ms: Option<u64>,
+    },
 }
 
-#[tokio::main(flavor = "current_thread")]
+#[tokio::main(worker_threads = 1)]
 pub async fn run(command: Command) -> Result<(), Stall> {
     let mut input = Vec::new();
     io::stdin().read_to_end(&mut input).map_err(|error| Stall::caused_by("can't read the spec", &error))?;
@@ -35,6 +45,10 @@ pub async fn run(command: Command) -> Result<(), Stall> {
         Command::ListTables => println!("{}", json!(check::tables(trial()?).await?)),
         Command::TryQuery => println!("{}", json!(check::run(trial()?).await?)),
         Command::TryDelivery => println!("{}", json!(delivery(trial()?).await?)),
+        Command::TryAlert => println!("{}", json!(alert::trial::check(trial()?).await?)),
+        Command::TestAlert { alert: name, until_ms } => {
+            alert::trial::test(&Client::from_env().await?, &name, &input, until_ms).await?;
+        }
     }
     Ok(())
 }

@@ -171,10 +171,10 @@ impl Readers {
         Ok(readers)
     }
 
-    /// A query has a second consumer group, on its error stream. That one reads nothing: it only stores the checkpoint.
+    /// A query or an alert has a second consumer group, on its error stream. That one only stores the checkpoint.
     async fn leave_out_query_lease(&mut self, client: &Client, stream: &str) -> Result<(), ApiError> {
         for name in Vec::from_iter(self.groups.iter().map(|group| group.name.clone())) {
-            if !name.starts_with("braid.query.") {
+            if !name.starts_with("braid.query.") && !name.starts_with("braid.alert.") {
                 continue;
             }
             // Only a request by name has the metadata.

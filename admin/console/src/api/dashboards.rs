@@ -1,7 +1,5 @@
 //! Dashboards, which the cluster stores, and the data of their charts.
 
-use std::time::Duration;
-
 use axum::extract::State;
 use braid_client::Reason;
 use braid_pipeline::Dashboard;
@@ -64,5 +62,5 @@ pub async fn change(User(client): User, Json(Change { name, revision, file }): J
 /// The charts need not be stored.
 pub async fn data(State(app): App, User(client): User, Json(shown): Json<Dashboard>) -> Reply<Vec<ChartData>> {
     shown.check().map_err(ApiError::invalid)?;
-    Ok(Json(app.boards.view(&client, Duration::from_secs(shown.range_s), &shown.charts).await))
+    Ok(Json(app.boards.view(&client, &shown).await))
 }

@@ -1,4 +1,4 @@
-//! Creates and edits deliveries and queries, and previews them on stored records.
+//! Creates and edits deliveries and queries, and previews them on stored records. Creates triggers.
 //!
 //! Invariant: a draft has the settings that the user has changed, by the names of their flags. All others stay as they are.
 
@@ -8,7 +8,7 @@ use axum::extract::State;
 use braid_admin::drafts;
 use braid_admin::options::{self, DeliveryOptions, NewQueryOptions, QueryOptions, Reset};
 use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
-use braid_pipeline::{Delivery, Message, Query, Spec, secret};
+use braid_pipeline::{Delivery, Handler, Message, Query, Spec, Trigger, secret};
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
 
@@ -52,6 +52,10 @@ pub async fn preview(State(app): App, User(client): User, Json(mut draft): Json<
 pub async fn save(State(app): App, User(client): User, Json(mut draft): Json<Draft>) -> Reply<Vec<String>> {
     braid_stream::StreamName::parse(&draft.name).map_err(|error| ApiError::invalid(format!("name: {error}")))?;
     let checked = sql::limited(&app, async {
+        if draft.kind == Trigger::KIND && draft.version.is_none() {
+            let secrets = draft.settings.secrets()?;
+            return Ok((draft.settings.new_trigger()?.encode_to_vec(), secrets, Vec::new()));
+        }
         if draft.kind != Query::KIND {
             let (spec, secrets) = draft.delivery(&client).await?;
             drafts::try_delivery(&client, &spec).await?;
@@ -131,6 +135,26 @@ impl Settings {
         options.apply(spec)?;
         options::check(spec, DeliveryOptions::FLAGS)?;
         Ok(options)
+    }
+
+    fn new_trigger(&mut self) -> Result<Trigger, ApiError> {
+        let handler = match (self.0.remove("function"), self.0.remove("webhook")) {
+            (Some(function), None) => Handler::Function(function),
+            (None, Some(url)) => Handler::Webhook(url),
+            _ => return Err(ApiError::invalid("give either a function or a webhook")),
+        };
+        let spec = Trigger {
+            stream: self.0.remove("stream").unwrap_or_default(),
+            start_ms: if self.0.contains_key("from") { self.start_ms()? } else { None },
+            handler: Some(handler),
+            filters: Vec::from_iter(self.0.remove("filter")),
+            ..Trigger::default()
+        };
+        if let Some(name) = self.0.keys().next() {
+            return Err(ApiError::invalid(format!("{name}: the console has no such setting for a trigger")));
+        }
+        options::check(&spec, &[("handler", "function or --webhook"), ("filters", "filter")])?;
+        Ok(spec)
     }
 
     /// Removes the settings that the user has emptied, and returns their names. An empty text means the default.

@@ -2,6 +2,7 @@
 //!
 //! Names travel in the query or the body, never in the path: `..` is a valid name of a stream.
 
+mod alerts;
 mod cluster;
 mod consumers;
 mod dashboards;
@@ -12,6 +13,7 @@ mod kcl;
 mod pipelines;
 mod records;
 mod route;
+mod schemas;
 mod session;
 mod shards;
 pub mod sql;
@@ -93,6 +95,10 @@ fn routes() -> Vec<Route> {
         Route::get("/record", records::get),
         Route::post("/record/put", records::put),
         Route::post("/sql", sql::run),
+        Route::get("/schemas", schemas::list),
+        Route::get("/schema", schemas::describe),
+        Route::get("/references", schemas::list_references),
+        Route::get("/reference", schemas::describe_reference),
         Route::get("/dashboards", dashboards::list),
         Route::get("/dashboard", dashboards::describe),
         Route::post("/dashboard/change", dashboards::change),
@@ -116,6 +122,7 @@ fn routes() -> Vec<Route> {
         Route::post("/pipeline/pause", pipelines::pause),
         Route::post("/pipeline/resume", pipelines::resume),
         Route::post("/pipeline/replay", pipelines::replay),
+        Route::get("/alert/firing", alerts::firing),
     ]
 }
 

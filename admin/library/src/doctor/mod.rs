@@ -3,6 +3,7 @@
 //! The crate `braid-health` judges the nodes' statuses. Each file here examines a further topic.
 
 mod access;
+mod alerts;
 mod backups;
 mod balancer;
 mod budgets;

@@ -1,4 +1,4 @@
-//! Findings about deliveries, triggers, queries and channels.
+//! Findings about deliveries, triggers, queries, alerts and channels.
 //!
 //! `braid cluster health` leaves them out: it gates restarts of nodes, which a destination's outage must not block.
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use braid_client::{Client, Resource};
 use braid_health::words::capital;
-use braid_pipeline::{Blocker, Delivery, KINDS, Query, Source, Spec};
+use braid_pipeline::{Alert, Blocker, Delivery, KINDS, Query, Source, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -33,6 +33,8 @@ struct Case {
     has_failures: bool,
     /// If it is a database copy.
     copied_source: Option<String>,
+    /// The findings that only its kind can have.
+    own_findings: Vec<Finding>,
 }
 
 #[derive(Copy, Clone, Default)]
@@ -84,6 +86,7 @@ fn diagnose(cases: &[Case]) -> Vec<Finding> {
     }
     findings.extend(others.into_iter().filter_map(Case::stall));
     findings.extend(cases.iter().flat_map(Case::undelivered));
+    findings.extend(cases.iter().flat_map(|case| case.own_findings.clone()));
     findings
 }
 
@@ -98,6 +101,7 @@ impl Case {
             expired: 0,
             has_failures: false,
             copied_source: delivery_spec(resource).and_then(|spec| Some(spec.copy?.source)),
+            own_findings: Vec::new(),
         };
         let details = async {
             case.backlog = lag(client, resource).await.ok().map(|lag| Backlog {
@@ -106,7 +110,13 @@ impl Case {
                 lost_in: lag.lost_in,
                 lost: lag.lost_records,
             });
-            let Positions { totals, query, .. } = Positions::in_source(client, resource).await.unwrap_or_default();
+            let positions = Positions::in_source(client, resource).await;
+            if resource.kind == Alert::KIND
+                && let Ok(positions) = &positions
+            {
+                case.own_findings = super::alerts::diagnose(resource, positions);
+            }
+            let Positions { totals, query, .. } = positions.unwrap_or_default();
             // The records after a query's end don't wait for it.
             case.backlog.take_if(|_| query.is_some_and(|query| query.is_complete));
             case.expired = totals.expired;
@@ -149,8 +159,12 @@ impl Case {
         };
         let stream = &self.stream;
         let has_stopped_tables = self.state.blocker() == Some(Blocker::StoppedTables);
+        let is_alert = self.kind == Alert::KIND;
         let impact = match lost_in {
             _ if lost > 0 => format!("{} expired, or were lost, before delivery.", counted(lost, "record")),
+            _ if is_alert => {
+                "No alarm reaches anybody meanwhile. They follow later, unless retention removes their records.".into()
+            }
             _ if has_stopped_tables => "These tables differ from the source's. The others go on.".into(),
             Some(left) => {
                 let (records, left) = (counted(records, "record"), age_text(left));
@@ -169,7 +183,7 @@ impl Case {
         {
             steps.insert(0, reload);
         }
-        steps.extend((!has_stopped_tables).then_some(more_time));
+        steps.extend((!has_stopped_tables && !is_alert).then_some(more_time));
         Some(Finding::new(urgency, format!("{} {cause}.", self.title()), impact, steps))
     }
 
@@ -188,6 +202,7 @@ impl Case {
             State::Hidden => return None,
             State::NoWorker => ("has no worker".into(), start_worker("Run `braid worker`, or with the package:")),
             State::Paused | State::Pausing => ("is paused".into(), self.step("To continue:", "resume")),
+            State::Running | State::Starting if self.kind == Alert::KIND => return None,
             State::Running | State::Starting if self.kind == Query::KIND => {
                 let step = Step::manual(
                     "One worker runs a query. If it isn't catching up, see its ceiling in docs/use/queries.md.",
@@ -202,7 +217,8 @@ impl Case {
 
     /// Records that the workers have passed without delivering them.
     fn undelivered(&self) -> impl Iterator<Item = Finding> {
-        let replay = (self.kind != Query::KIND).then(|| self.step("Fix that, then:", "replay"));
+        let has_replay = ![Query::KIND, Alert::KIND].contains(&self.kind.as_str());
+        let replay = has_replay.then(|| self.step("Fix that, then:", "replay"));
         let which = if replay.is_some() {
             "failed records that were not replayed"
         } else {
@@ -245,7 +261,17 @@ mod tests {
         let [behind, left] = [hours_behind, 24.0 - hours_behind].map(|hours| Duration::from_secs_f64(hours * 3_600.0));
         let backlog = Some(Backlog { records: 7, behind, lost_in: Some(left), lost: 0 });
         let [kind, name, stream] = ["delivery", "lake", "clicks"].map(String::from);
-        Case { kind, name, stream, state, backlog, expired: 0, has_failures: false, copied_source: None }
+        Case {
+            kind,
+            name,
+            stream,
+            state,
+            backlog,
+            expired: 0,
+            has_failures: false,
+            copied_source: None,
+            own_findings: Vec::new(),
+        }
     }
 
     #[test]

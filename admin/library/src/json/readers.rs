@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use braid_client::{Resource, WorkerReport};
 use braid_env::time::unix_ms;
-use braid_pipeline::Counts;
+use braid_pipeline::{Alert, AlertProgress, Counts, Spec};
 use serde::Serialize;
 use serde_json::Value;
 use ts_rs::TS;
@@ -67,6 +67,8 @@ pub struct Pipeline {
     query: Partial<QueryResults>,
     #[serde(flatten)]
     source: Partial<Slot>,
+    #[serde(flatten)]
+    alert: Partial<AlertPart>,
 }
 
 #[derive(Serialize, TS)]
@@ -92,6 +94,22 @@ pub struct QueryResults {
     watermark_ms: Option<i64>,
     complete: bool,
     warnings: Vec<String>,
+}
+
+#[derive(Serialize, TS)]
+pub struct AlertPart {
+    #[ts(inline)]
+    alert: AlertStatus,
+}
+
+/// The numbers are those of its last checkpoint.
+#[derive(Serialize, TS)]
+pub struct AlertStatus {
+    condition: String,
+    firing: u64,
+    keys: u64,
+    /// The records and windows that it has ignored, because it had too many keys.
+    untracked: u64,
 }
 
 /// A source's replication slot.
@@ -157,6 +175,7 @@ impl Pipeline {
             progress: Partial(None),
             query: Partial(None),
             source: Partial(None),
+            alert: Partial(None),
         }
     }
 }
@@ -181,6 +200,18 @@ impl From<&Description> for Pipeline {
             snapshots_left: source.snapshots_left(),
         });
         let listed = Pipeline::new(&description.resource, &description.state);
-        Pipeline { progress: Partial(Some(progress)), query: Partial(query), source: Partial(source), ..listed }
+        let alert = Partial(AlertStatus::new(description).map(|alert| AlertPart { alert }));
+        Pipeline { progress: Partial(Some(progress)), query: Partial(query), source: Partial(source), alert, ..listed }
+    }
+}
+
+impl AlertStatus {
+    fn new(Description { resource, alert, .. }: &Description) -> Option<AlertStatus> {
+        if resource.kind != Alert::KIND {
+            return None;
+        }
+        let condition = Alert::from_bytes(&resource.spec).ok()?.condition_text();
+        let AlertProgress { firing, keys, untracked, .. } = alert.unwrap_or_default();
+        Some(AlertStatus { condition, firing, keys, untracked })
     }
 }

@@ -1,4 +1,4 @@
-//! Deliveries, triggers, queries, channels and sources: their state, progress and failures, and replays.
+//! Deliveries, triggers, queries, alerts, channels and sources: their state, progress and failures, and replays.
 
 pub mod failures;
 mod progress;
@@ -8,7 +8,7 @@ mod state;
 
 use braid_client::{Client, Reason, Resource};
 use braid_pipeline::schema::FENCE;
-use braid_pipeline::{Counts, Delivery, Kind, QueryProgress, Source, SourceProgress, Spec};
+use braid_pipeline::{AlertProgress, Counts, Delivery, Kind, QueryProgress, Source, SourceProgress, Spec};
 use serde_json::Value;
 
 use crate::Error;
@@ -39,6 +39,8 @@ pub struct Description {
     pub query: Option<QueryProgress>,
     /// The same for a source.
     pub source: Option<SourceProgress>,
+    /// The rest of an alert's checkpoint, beside `query`.
+    pub alert: Option<AlertProgress>,
 }
 
 impl Description {
@@ -50,8 +52,9 @@ impl Description {
         );
         let query = source.as_ref().ok().and_then(|positions| positions.query.clone());
         let checkpoint = source.as_ref().ok().and_then(|positions| positions.source.clone());
+        let alert = source.as_ref().ok().and_then(|positions| positions.alert);
         let [totals, replayed] = [source, errors].map(|positions| Ok(positions?.totals));
-        Description { state: State::new(&resource), resource, lag, totals, replayed, query, source: checkpoint }
+        Description { state: State::new(&resource), resource, lag, totals, replayed, query, source: checkpoint, alert }
     }
 }
 

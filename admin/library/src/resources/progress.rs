@@ -2,7 +2,8 @@
 
 use braid_client::{Client, ConsumerGroupShard, Offset, Reader, Reason, Resource, SequenceNumber, ShardId};
 use braid_pipeline::{
-    Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Source, SourceProgress, SourceState, Spec,
+    Alert, AlertProgress, Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Source,
+    SourceProgress, SourceState, Spec,
 };
 
 use crate::Error;
@@ -18,6 +19,8 @@ pub struct Positions {
     pub query: Option<QueryProgress>,
     /// The same for a source.
     pub source: Option<SourceProgress>,
+    /// The rest of an alert's checkpoint, beside `query`.
+    pub alert: Option<AlertProgress>,
     shards: Vec<ConsumerGroupShard>,
 }
 
@@ -31,11 +34,12 @@ impl Positions {
             return Ok(Positions { totals, source, ..runner });
         }
         let mut positions = Positions::fetch(client, &resource.source, &resource.consumer_group).await?;
-        if resource.kind == Query::KIND {
+        if [Query::KIND, Alert::KIND].contains(&resource.kind.as_str()) {
             // The lease that runs a query is one of its error stream.
             let runner = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
             positions.totals = runner.query.as_ref().and_then(|query| query.counts).unwrap_or_default();
             (positions.members, positions.query) = (runner.members, runner.query);
+            positions.alert = runner.alert;
         }
         Ok(positions)
     }
@@ -66,13 +70,15 @@ impl Positions {
         };
         let Some(group) = group else { return Ok(Positions::default()) };
         let (mut totals, mut query, mut source) = (Counts::default(), None, None);
+        let mut alert = None;
         for shard in &group.shards {
             let progress = Progress::decode(&shard.metadata[..])
                 .map_err(|error| Error::Failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
             totals = totals + progress.counts.unwrap_or_default();
+            alert = progress.alert.or(alert);
             (query, source) = (progress.query.or(query), progress.source.or(source));
         }
-        Ok(Positions { members: group.members, totals, query, source, shards: group.shards })
+        Ok(Positions { members: group.members, totals, query, source, alert, shards: group.shards })
     }
 
     pub(super) fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {

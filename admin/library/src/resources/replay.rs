@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, Resource, ResourceUpdate, SequenceNumber};
-use braid_pipeline::{Counts, Delivery, Message, Query, Source, Spec, SpecError, Trigger};
+use braid_pipeline::{Alert, Counts, Delivery, Message, Query, Source, Spec, SpecError, Trigger};
 
 use super::{Positions, State, failures};
 use crate::Error;
@@ -85,6 +85,10 @@ impl Replay {
             let message = "this query can't replay its failures: the results of their windows are final".into();
             let advice = Some("To compute them again, create another query with --backfill.".into());
             return Err(Error::Refused { message, advice });
+        }
+        if kind == Alert::KIND {
+            let message = "an alert has no replay: an old record would report a state that has passed".into();
+            return Err(Error::Refused { message, advice: None });
         }
         if kind == Source::KIND {
             let message = "a source has no replay: its failures are values that fit into no record".into();

@@ -97,6 +97,9 @@ impl State {
                 format!("{CONFIGURATION} Its first line could be: directories = [\"/THAT/DIRECTORY\"]")
             }
             State::Waiting { reason, .. } if reason.contains("worker's configuration") => CONFIGURATION.into(),
+            State::Waiting { reason, .. } if reason.starts_with("the SQL") && kind == "alert" => {
+                format!("Nothing is lost. Change its condition or --schema: braid {kind} update {name} --when …")
+            }
             State::Waiting { reason, .. } if reason.starts_with("the SQL") => {
                 format!("Nothing is lost. Change its SQL or --schema: braid {kind} update {name} \"SELECT …\"")
             }

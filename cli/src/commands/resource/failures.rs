@@ -3,7 +3,7 @@
 use braid_admin::resources::failures::{self, Entry, sequence_number};
 use braid_admin::text::counted;
 use braid_client::ShardId;
-use braid_pipeline::{Failure as FailedRecord, Query, Source, Spec};
+use braid_pipeline::{Alert, Failure as FailedRecord, Query, Source, Spec};
 use serde_json::json;
 
 use super::Admin;
@@ -26,7 +26,9 @@ impl Admin {
             Format::Table => Ok(print_line(&text(&entry.record)?)?),
         };
         let summary = match failures::visit::<Failure>(&self.client, &resource, limit, print).await? {
-            count if matches!(self.kind, Query::KIND | Source::KIND) => format!("{} shown.", counted(count, "failure")),
+            count if matches!(self.kind, Query::KIND | Alert::KIND | Source::KIND) => {
+                format!("{} shown.", counted(count, "failure"))
+            }
             0 => "No failures wait for a replay.".to_owned(),
             count => {
                 let failures = counted(count, "failure");

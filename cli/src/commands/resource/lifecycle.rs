@@ -7,7 +7,7 @@ use braid_admin::json::Pipeline;
 use braid_admin::resources::{Positions, State, failures};
 use braid_admin::text::counted;
 use braid_client::{Reason, Resource};
-use braid_pipeline::{Query, Source, Spec};
+use braid_pipeline::{Alert, Query, Source, Spec};
 use serde_json::json;
 
 use super::{Admin, Change, POLL, slot, uses};
@@ -145,7 +145,7 @@ impl Admin {
                 Ok(count) => counted(count, "failure"),
                 Err(_) => "any failures".to_owned(),
             };
-            losses.push(if matches!(self.kind, Query::KIND | Source::KIND) {
+            losses.push(if matches!(self.kind, Query::KIND | Alert::KIND | Source::KIND) {
                 lost
             } else {
                 format!("{lost} never replayed")

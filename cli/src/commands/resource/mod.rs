@@ -59,7 +59,7 @@ pub enum Verb {
     /// Send the failed records again, with the current settings
     ///
     /// Waits, and says how many were delivered. Exit code 1 if some failed again: the next replay sends only those.
-    /// Sources, and queries with windows, have no replay.
+    /// Sources, alerts, and queries with windows have no replay.
     Replay(replay::Args),
     /// Set and remove its tags
     Tag {

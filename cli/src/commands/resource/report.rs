@@ -7,6 +7,7 @@ use braid_admin::resources::{Description, State, spec_json, stored_schema};
 use braid_admin::text::counted;
 use braid_client::{Resource, WorkerReport};
 use braid_env::time::unix_ms;
+use braid_pipeline::alert::KEYS_MAX;
 use braid_pipeline::{Counts, Lsn, Source, Spec};
 use serde_json::{Value, json};
 
@@ -113,10 +114,18 @@ fn progress_rows(description: &Description) -> Rows {
     rows.extend(lost_in.map(|left| ("retention leaves", age_text(left))));
     rows.push(("records", description.totals.as_ref().map_or_else(unknown, |totals| counts_text(*totals, "failed"))));
     if let Some(query) = &description.query {
-        rows.push(("results", counted(query.results, "row")));
+        let noun = if description.alert.is_some() { "transition" } else { "row" };
+        rows.push(("results", counted(query.results, noun)));
         rows.extend(query.is_complete.then(|| ("complete", "all results are written; delete the query".to_owned())));
         rows.extend(query.watermark_ms.map(|ms| ("watermark", utc(ms.max(0) as u64))));
         rows.extend(query.warnings.iter().map(|warning| ("warning", warning.clone())));
+    }
+    if let Some(alert) = &description.alert {
+        rows.push(("firing", counted(alert.firing, "key")));
+        if alert.untracked > 0 {
+            let records = counted(alert.untracked, "record");
+            rows.push(("TOO MANY KEYS", format!("it keeps {KEYS_MAX}, and has ignored {records} of others")));
+        }
     }
     match &description.replayed {
         Ok(replayed) if *replayed == Counts::default() => {}

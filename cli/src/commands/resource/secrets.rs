@@ -5,15 +5,16 @@
 use std::path::PathBuf;
 
 use braid_client::Secrets;
-use braid_pipeline::secret;
+use braid_pipeline::{Http, secret};
 
 use crate::exit::Failure;
 
 /// The stem of each pair of flags, and the secrets that it holds, separated by colons.
-const FLAGS: [(&str, &[&str]); 4] = [
+const FLAGS: [(&str, &[&str]); 5] = [
     ("s3-key", &[secret::S3_ACCESS_KEY_ID, secret::S3_SECRET_ACCESS_KEY]),
     ("password", &[secret::PASSWORD]),
     ("token", &[secret::TOKEN]),
+    ("signing-secret", &[secret::SIGNING_SECRET]),
     ("oauth", &[secret::OAUTH_CLIENT_ID, secret::OAUTH_CLIENT_SECRET]),
 ];
 
@@ -53,6 +54,9 @@ fn parse(text: &str, names: &[&str]) -> Result<Secrets, String> {
     let parts: Vec<&str> = text.splitn(names.len(), ':').collect();
     if text.contains(char::is_control) || parts.len() < names.len() || parts.contains(&"") {
         return Err(format!("must hold one line with {}", if names.len() > 1 { "ID:SECRET" } else { "the secret" }));
+    }
+    if names == [secret::SIGNING_SECRET] {
+        Http::signing_keys(text)?;
     }
     Ok(names.iter().zip(parts).map(|(name, part)| (name.to_string(), part.to_owned())).collect())
 }

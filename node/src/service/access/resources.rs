@@ -3,7 +3,7 @@
 //! Invariant: nobody reads a stream through a resource that they may not read themselves, neither at its destination nor in
 //! its error stream. And nobody writes through one to a stream, bucket or directory that their policy keeps them from.
 
-use braid_pipeline::{Checked, Delivery, IamNames, Joins, Kind, Location, Spec};
+use braid_pipeline::{Alert, Checked, Delivery, IamNames, Joins, Kind, Location, Spec};
 use braid_stream::catalog::{Catalog, DocumentKind, Resource, ResourceKey};
 use braid_stream::name::{ConsumerName, StreamName};
 
@@ -23,7 +23,7 @@ const WRITE: &str = "kinesis:PutRecords";
 /// What workers may do to sources and error streams, besides [`READ`].
 const FOLLOW: [&str; 4] = [SUBSCRIBE, "kinesis:DescribeStream", "kinesis:ListShards", "braid:DescribeConsumerGroups"];
 
-/// What workers may do to output streams. They never read them.
+/// What workers may do to output streams. They read only those of alerts.
 const PRODUCE: [&str; 3] = [WRITE, "kinesis:DescribeStream", "kinesis:ListShards"];
 
 /// What a resource touches on its owner's behalf.
@@ -153,13 +153,13 @@ impl AccessControl {
             Target::Resource(key) => iam(&key.kind).is_some_and(|names| names.describe == action.id),
             Target::Stream(stream) => {
                 let reads = READ.contains(&action.id) || FOLLOW.contains(&action.id);
-                let needs = |resource: &Resource| {
+                let needs = |(key, resource): (&ResourceKey, &Resource)| {
+                    let uses_output = PRODUCE.contains(&action.id) || reads && key.kind == Alert::KIND;
                     (reads && resource.source.name == *stream)
                         || ((reads || action.id == WRITE) && resource.errors.name == *stream)
-                        || (PRODUCE.contains(&action.id)
-                            && resource.output.as_ref().is_some_and(|used| used.name == *stream))
+                        || (uses_output && resource.output.as_ref().is_some_and(|used| used.name == *stream))
                 };
-                self.cluster.in_catalog(|catalog| catalog.resources().values().any(needs))
+                self.cluster.in_catalog(|catalog| catalog.resources().iter().any(needs))
                     || reads && is_joined(&|joins| joins.stream.as_ref() == Some(stream))
             }
             _ => false,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use braid_pipeline::Uses;
+use braid_pipeline::{Http, Uses, secret};
 use braid_stream::catalog::{EncryptedSecret, Resource, ResourceKey, ResourceUid};
 use braid_stream::limits::SECRET_BYTES_MAX;
 
@@ -42,6 +42,9 @@ impl Resources {
             check_name(name, uses)?;
             if value.len() > SECRET_BYTES_MAX {
                 return Err(Error::invalid("secrets", format!("{name} has more than {SECRET_BYTES_MAX} bytes")));
+            }
+            if name == secret::SIGNING_SECRET {
+                Http::signing_keys(value).map_err(|why| Error::invalid("secrets", format!("{name} {why}")))?;
             }
             let encrypted = self.sealing.encrypt_secret(uid, name, value, self.cluster.active_cluster_key()).ok_or_else(|| {
                 let why = "this node has no cluster_key, or lacks the active one, which encrypts secrets: see docs/operate/security.md";

@@ -37,6 +37,10 @@ pub enum Part {
     Tables,
     /// The source's tables that a database copy lacks.
     MissingTables,
+    /// An alert's notifications. It goes on evaluating.
+    Notifications,
+    /// The reminders without which Alertmanager takes a key for resolved.
+    Reminders,
     /// A failed commit ends its lease and its shard's task, so this one expires by itself.
     Commit,
 }

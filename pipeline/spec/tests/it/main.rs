@@ -1,8 +1,12 @@
 //! The specs of resources, and their small languages.
 
+mod alerts;
+mod calendar;
 mod copies;
+mod dashboard;
 mod pattern;
 mod prefix;
 mod schema;
+mod signing;
 mod specs;
 mod tables;

@@ -12,7 +12,7 @@ mod reload;
 mod source;
 mod stopped_tables;
 
-use braid_pipeline::{Query, Source, Spec};
+use braid_pipeline::{Alert, Query, Source, Spec};
 pub use braid_runner::runner::rows;
 use braid_runner::runner::{
     Assigned, LEASE, RETRY_INTERVAL, Runner, commit, error_stream, health, ledger, shard, stopped,
@@ -26,6 +26,7 @@ use election::Candidate;
 pub fn run(assigned: Assigned<Worker>) -> BoxFuture<'static, ()> {
     match assigned.resource.kind.as_str() {
         Query::KIND => query::run(candidate(assigned)).boxed(),
+        Alert::KIND => query::alert::run(assigned).boxed(),
         Source::KIND => source::run(candidate(assigned)).boxed(),
         _ => braid_runner::runner::run(assigned, pipeline::open).boxed(),
     }

@@ -5,8 +5,10 @@ pub mod catalog;
 pub mod conformance;
 pub mod files;
 pub mod http;
+pub mod notifications;
 pub mod opensearch;
 pub mod postgres;
+pub mod signing;
 #[cfg(test)]
 mod test_servers;
 pub mod trigger;

@@ -16,34 +16,29 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use braid_client::{Position, PutRecord, SequenceNumber, ShardId, ShardLease};
+use braid_client::{Position, PutRecord, SequenceNumber, ShardLease};
 use braid_pipeline::limits::{JOIN_SHARDS_MAX, QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
-use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress, QueryShard};
-use braid_stream::limits::{COMMIT_METADATA_BYTES_MAX, MIB, PARTITION_KEY_CHARS_MAX};
+use braid_pipeline::{Progress, QueryProgress, QueryShard};
+use braid_stream::limits::{MIB, PARTITION_KEY_CHARS_MAX};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
-use tracing::warn;
 
-use super::QueryRunner;
 use super::engine::Engine;
-use super::output::Output;
-use super::record::{Input, LATE, NO_DATA, Refusal, in_stream, is_second};
+use super::output::{Output, failure_record};
+use super::record::{Input, LATE, Refusal, in_stream, is_second};
 use super::references::Reference;
 use super::shared::Shared;
 use super::source::{Source, too_many_shards};
 use super::state::{self, Closing, State, Step};
 use super::windows::Table;
+use super::{QueryRunner, leases};
 use crate::context::WindowMemory;
 use crate::runner::election::Candidate;
 use crate::runner::error_stream::{Start, scan};
-use crate::runner::health::Part;
-use crate::runner::rows::error_record;
-use crate::stall::{Stall, printable};
+use crate::stall::Stall;
 
 /// How often a query without output stores its checkpoint: while it reads records, and while only its watermark moves.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -280,27 +275,13 @@ impl<'a> Execution<'a> {
         Ok(records)
     }
 
-    fn failure(&self, step: u64, input: Input, Refusal { code, message }: Refusal) -> PutRecord {
-        let (number, joined) =
-            (in_stream(input.number), self.runner.spec.joined.iter().filter(|_| is_second(input.number.shard_index)));
-        let failure = Failure {
-            resource: self.runner.candidate.resource.uid.clone(),
-            batch: step.to_string(),
-            error_output_type: "query-failed".to_owned(),
-            error_code: code.to_owned(),
-            error_message: printable(&message),
-            attempts_made: 1,
-            arrival_timestamp: input.arrival_ms,
-            attempt_ending_timestamp: step,
-            shard_id: ShardId(number.shard_index).to_string(),
-            sequence_number: number.to_string(),
-            sub_sequence_number: input.sub_sequence,
-            partition_key: input.key,
-            raw_data: (code != NO_DATA).then(|| BASE64_STANDARD.encode(&input.data)),
-            details: joined.map(|joined| (STREAM_KEY.into(), joined.stream.clone().into())).collect(),
-            ..Failure::default()
-        };
-        error_record(&failure, self.errors.record_bytes_max)
+    fn failure(&self, step: u64, input: Input, refusal: Refusal) -> PutRecord {
+        let is_joined = is_second(input.number.shard_index);
+        let mut failure = failure_record(&self.runner.candidate.resource.uid, step, input, refusal);
+        if is_joined && let Some(joined) = &self.runner.spec.joined {
+            failure.details.insert(STREAM_KEY.into(), joined.stream.clone().into());
+        }
+        self.errors.error_record(&failure)
     }
 
     async fn store(&mut self, checkpoint: QueryProgress) -> Result<(), Stall> {
@@ -315,24 +296,8 @@ impl<'a> Execution<'a> {
         }
         // First, because a successor must judge the checkpoint's records by the same types and rules.
         self.shared.store(self.state.columns.schemas(), needs_fence || self.shared.is_fenced).await?;
-        for warning in checkpoint.warnings.iter().filter(|warning| !self.stored.borrow().warnings.contains(warning)) {
-            warn!("{warning}");
-        }
-        let mut progress = Progress { query: Some(checkpoint.clone()), ..Progress::default() };
-        // The positions of the most shards leave no room for warnings.
-        while progress.encoded_len() > COMMIT_METADATA_BYTES_MAX
-            && progress.query.as_mut().and_then(|query| query.warnings.pop()).is_some()
-        {}
-        let committed = self.lease.commit(None, false, progress.encode_to_vec().into()).await;
-        committed.map_err(Stall::from).inspect_err(|stall| self.runner.candidate.health.stall(Part::Commit, stall))?;
-        let after = checkpoint.counts.unwrap_or_default();
-        let before = self.stored.send_replace(checkpoint).counts.unwrap_or_default();
-        self.runner.candidate.health.count(Counts {
-            delivered: after.delivered - before.delivered,
-            failed: after.failed - before.failed,
-            filtered: after.filtered - before.filtered,
-            expired: after.expired - before.expired,
-        });
+        let progress = Progress { query: Some(checkpoint), ..Progress::default() };
+        leases::store(&self.runner.candidate, self.lease, self.stored, progress).await?;
         self.stored_at = Instant::now();
         // Only after a commit, which shows that no successor relies on the fence.
         if !needs_fence && self.stored_at >= self.fenced_until {

@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use braid_client::{Leases, Position, ShardLease};
-use braid_pipeline::{Progress, QueryProgress};
+use braid_pipeline::{Message, Progress, QueryProgress};
+use braid_stream::limits::COMMIT_METADATA_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use super::QueryRunner;
 use super::execution::Execution;
 use super::state::number;
 use crate::runner::RETRY_INTERVAL;
-use crate::runner::election::{End, Job, join};
+use crate::runner::election::{Candidate, End, Job, join};
 use crate::runner::health::Part;
 use crate::stall::Stall;
 
@@ -30,14 +32,48 @@ impl Job for QueryRunner {
         succeeded: impl FnMut() + Send,
     ) -> Result<(), Stall> {
         let stored = watch::Sender::new(checkpoint.query.unwrap_or_default());
-        let mut source_leases = join(&self.candidate, &self.candidate.resource.source, self.spec.start_ms()).await?;
-        let result = tokio::select! {
-            result = execute(self, lease, &stored, end, succeeded) => result,
-            stall = mirror(self, &mut source_leases, &stored) => Err(stall),
-        };
-        let _ = timeout(RETRY_INTERVAL, source_leases.leave()).await; // or they expire
-        result
+        let execution = execute(self, lease, &stored, end, succeeded);
+        with_mirror(&self.candidate, self.spec.start_ms(), &stored, execution).await
     }
+}
+
+/// Runs `execution`, and meanwhile keeps the source's consumer group at the checkpoints that it stores.
+pub async fn with_mirror(
+    candidate: &Candidate,
+    start_ms: u64,
+    stored: &watch::Sender<QueryProgress>,
+    execution: impl Future<Output = Result<(), Stall>>,
+) -> Result<(), Stall> {
+    let mut source_leases = join(candidate, &candidate.resource.source, start_ms).await?;
+    let result = tokio::select! {
+        result = execution => result,
+        stall = mirror(candidate, &mut source_leases, stored) => Err(stall),
+    };
+    let _ = timeout(RETRY_INTERVAL, source_leases.leave()).await; // or they expire
+    result
+}
+
+/// Commits a checkpoint, which `progress.query` has, and reports what is new in it.
+pub async fn store(
+    candidate: &Candidate,
+    lease: &ShardLease,
+    stored: &watch::Sender<QueryProgress>,
+    mut progress: Progress,
+) -> Result<(), Stall> {
+    let checkpoint = progress.query.clone().expect("the caller has set it");
+    for warning in checkpoint.warnings.iter().filter(|warning| !stored.borrow().warnings.contains(warning)) {
+        warn!("{warning}");
+    }
+    // The positions of the most shards leave no room for warnings.
+    while progress.encoded_len() > COMMIT_METADATA_BYTES_MAX
+        && progress.query.as_mut().and_then(|query| query.warnings.pop()).is_some()
+    {}
+    let committed = lease.commit(None, false, progress.encode_to_vec().into()).await;
+    committed.map_err(Stall::from).inspect_err(|stall| candidate.health.stall(Part::Commit, stall))?;
+    let after = checkpoint.counts.unwrap_or_default();
+    let before = stored.send_replace(checkpoint).counts.unwrap_or_default();
+    candidate.health.count(after - before);
+    Ok(())
 }
 
 /// Ends between two steps, once `end` is ready.
@@ -67,13 +103,13 @@ async fn execute(
 
 /// Copies the checkpoint's positions to the source's consumer group, for its lag and the alerts on it. Only the worker that
 /// runs the query is a member there, so it gets all shards.
-async fn mirror(runner: &QueryRunner, leases: &mut Leases, stored: &watch::Sender<QueryProgress>) -> Stall {
+async fn mirror(candidate: &Candidate, leases: &mut Leases, stored: &watch::Sender<QueryProgress>) -> Stall {
     let mut shards = FuturesUnordered::new();
     loop {
         tokio::select! {
             Some(()) = shards.next() => {}
             lease = leases.next() => match lease {
-                Ok(lease) => shards.push(mirror_shard(runner, lease, stored)),
+                Ok(lease) => shards.push(mirror_shard(candidate, lease, stored)),
                 Err(error) => return error.into(),
             },
         }
@@ -81,8 +117,8 @@ async fn mirror(runner: &QueryRunner, leases: &mut Leases, stored: &watch::Sende
 }
 
 /// After an error, the lease is lost and comes back.
-async fn mirror_shard(runner: &QueryRunner, lease: ShardLease, stored: &watch::Sender<QueryProgress>) {
-    let _held = runner.candidate.health.hold(Part::Shard { replay: false, shard: lease.shard() });
+async fn mirror_shard(candidate: &Candidate, lease: ShardLease, stored: &watch::Sender<QueryProgress>) {
+    let _held = candidate.health.hold(Part::Shard { replay: false, shard: lease.shard() });
     loop {
         let (after, finished) = {
             let (stored, index) = (stored.borrow(), lease.shard().0);

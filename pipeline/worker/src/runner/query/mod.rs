@@ -8,21 +8,31 @@
 //! | `state` | the pure part, over `store`, `watermark`, `columns` and `record` |
 //! | `store` | the rows that wait: `windows` on a `grid`, or a `history` for lookbacks and sessions |
 //! | `shared` | the stored schema, and the fence against older workers |
-//! | `plan` | the SQL that runs; `statement` and `lookback` say which is allowed |
+//! | `plan` | the SQL that runs; `statement`, `lookback` and `numbering` say which is allowed, over `tree` |
+//! | `reach` | whether the SQL fits its lookback: `formula` isolates its times, and `measure` has DuckDB evaluate them |
+//! | `bounds`, `joins` | what `window_start`, and a name without a table, mean in a join |
 //! | `warnings` | why results may not be what the SQL's author means |
 //! | `check` | what `braid query create` asks before it stores a query |
+//! | `alert` | alerts, which use the same `source`, `state` and `engine` |
 
+pub mod alert;
 pub mod balance;
+mod bounds;
 pub mod check;
 mod columns;
 mod engine;
 mod execution;
+mod formula;
 mod grid;
 mod history;
+mod joins;
 mod leases;
 mod lookback;
+mod measure;
+mod numbering;
 mod output;
 mod plan;
+mod reach;
 mod record;
 mod references;
 mod shared;
@@ -32,6 +42,7 @@ mod statement;
 mod store;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod warnings;
 mod watermark;
 mod windows;

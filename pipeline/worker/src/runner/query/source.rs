@@ -65,7 +65,7 @@ struct Reader {
 impl<'a> Source<'a> {
     pub async fn open(client: &'a Client, resource: &'a Resource, spec: &'a Query) -> Result<Source<'a>, Stall> {
         let (start_ms, end_ms) = (spec.start_ms(), spec.end_ms.unwrap_or(u64::MAX));
-        let start = if start_ms == 0 { Position::TrimHorizon } else { Position::AtTimestamp(from_unix_ms(start_ms)) };
+        let start = start_position(start_ms);
         let mut feeds = vec![Feed { stream: &resource.source, start, end_ms, is_replay: false }];
         feeds.extend(spec.joined.as_ref().map(|joined| Feed {
             stream: &joined.stream,
@@ -77,20 +77,34 @@ impl<'a> Source<'a> {
             let (start, end_ms) = (Position::TrimHorizon, spec.replay_until_ms + 1);
             feeds.push(Feed { stream: &resource.error_stream, start, end_ms, is_replay: true });
         }
+        Source::from_feeds(client, &resource.consumer_group, feeds, spec).await
+    }
+
+    /// For a query without a second stream, a replay or an end.
+    pub async fn single(
+        client: &'a Client,
+        stream: &'a str,
+        reader: &'a str,
+        spec: &Query,
+    ) -> Result<Source<'a>, Stall> {
+        let feed = Feed { stream, start: start_position(spec.start_ms()), end_ms: u64::MAX, is_replay: false };
+        Source::from_feeds(client, reader, vec![feed], spec).await
+    }
+
+    async fn from_feeds(
+        client: &'a Client,
+        reader: &'a str,
+        feeds: Vec<Feed<'a>>,
+        spec: &Query,
+    ) -> Result<Source<'a>, Stall> {
         let is_packed = spec
             .inputs()
             .iter()
             .filter_map(|input| input.declared.as_ref()?.parse().ok())
             .any(|declared| declared.envelope.is_some());
         let read_bytes = if is_packed { PACKED_READ_BYTES } else { READ_BYTES };
-        let mut source = Source {
-            client,
-            read_bytes,
-            reader: &resource.consumer_group,
-            feeds,
-            listed: BTreeMap::new(),
-            readers: BTreeMap::new(),
-        };
+        let mut source =
+            Source { client, read_bytes, reader, feeds, listed: BTreeMap::new(), readers: BTreeMap::new() };
         source.list().await?;
         Ok(source)
     }
@@ -221,6 +235,16 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
+    /// Follows, reads and cuts in step. It gives no records while windows are due. Cancelling it loses none.
+    pub async fn next_cut(&mut self, state: &mut State) -> Result<(Vec<Input>, u64), Stall> {
+        if state.has_due_windows() {
+            return Ok((Vec::new(), 0));
+        }
+        self.follow(state).await?;
+        self.read().await?;
+        Ok(self.cut(true))
+    }
+
     /// Takes the records up to the frontier, or all that were read if their order across shards does not matter.
     pub fn cut(&mut self, in_step: bool) -> (Vec<Input>, u64) {
         let (mut inputs, frontier_ms) = (Vec::new(), self.frontier_ms());
@@ -309,6 +333,10 @@ impl Reader {
         self.buffer.extend(inputs(index, fetched, &mut self.lost));
         self.next_read = (Instant::now() + throttle).max(if has_more { started } else { started + POLL_INTERVAL });
     }
+}
+
+fn start_position(start_ms: u64) -> Position {
+    if start_ms == 0 { Position::TrimHorizon } else { Position::AtTimestamp(from_unix_ms(start_ms)) }
 }
 
 /// `lost` adds up the gaps of successive fetches, until a record follows them and takes their sum.

@@ -1,0 +1,55 @@
+//! Findings about alerts that run, but may miss an alarm. Those that wait are in `resources`.
+
+use std::time::Duration;
+
+use braid_client::Resource;
+use braid_env::time::{unix_ms, wall_ms};
+use braid_pipeline::alert::KEYS_MAX;
+use braid_pipeline::{Alert, Spec};
+
+use super::{Finding, Step, Urgency};
+use crate::resources::{Positions, State};
+use crate::text::{age_text, counted, escaped};
+
+/// An idle alert stores its clock every ten seconds.
+const BEHIND_MAX: Duration = Duration::from_secs(60);
+
+pub fn diagnose(resource: &Resource, positions: &Positions) -> Vec<Finding> {
+    let name = &resource.name;
+    let step = |instruction: &str, verb: &str| Step::run(instruction, format!("braid alert {verb} {name}"));
+    let finding = |urgency, problem: String, impact: &str, step| {
+        Finding::new(urgency, format!("Alert {name} {problem}."), impact.to_owned(), vec![step])
+    };
+    let mut findings = Vec::new();
+    if let Some(behind) = behind(resource, positions).filter(|behind| *behind > BEHIND_MAX) {
+        let step =
+            Step::manual("One worker runs an alert. If it isn't catching up, see the limits in docs/use/alerts.md.");
+        findings.push(finding(Urgency::Soon, format!("is {} behind", age_text(behind)), "Its alarms come late.", step));
+    }
+    if let Some(progress) = positions.alert.filter(|progress| progress.untracked > 0) {
+        let urgency = if progress.keys >= KEYS_MAX as u64 { Urgency::Soon } else { Urgency::Note };
+        let problem = format!("has reached its limit of {KEYS_MAX} keys");
+        let impact = format!("It has ignored {} of further keys.", counted(progress.untracked, "record"));
+        findings.push(finding(urgency, problem, &impact, Step::manual("Split it into several alerts, with --where.")));
+    }
+    if positions.totals.failed > positions.totals.delivered {
+        let problem = "can't read most of its records".to_owned();
+        findings.push(finding(Urgency::Soon, problem, "It may miss alarms.", step("See why:", "errors")));
+    }
+    for warning in positions.query.iter().flat_map(|query| &query.warnings) {
+        let problem = format!("may miss alarms: {}", escaped(warning));
+        findings.push(finding(Urgency::Note, problem, "It goes on.", step("Its settings:", "describe")));
+    }
+    findings
+}
+
+/// `None` unless it runs: any other state has its own finding.
+fn behind(resource: &Resource, positions: &Positions) -> Option<Duration> {
+    if State::new(resource) != State::Running {
+        return None;
+    }
+    let late_ms = Alert::from_bytes(&resource.spec).ok()?.late_ms();
+    let clock_ms = positions.query.as_ref().and_then(|query| query.watermark_ms);
+    let clock_ms = clock_ms.map_or(unix_ms(resource.created), |ms| ms as u64);
+    Some(Duration::from_millis(wall_ms().saturating_sub(clock_ms + late_ms)))
+}
