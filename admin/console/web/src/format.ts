@@ -20,6 +20,7 @@ export function counted(count: number, noun: string): string {
 }
 
 export function percent(value: number): string {
+  if (value > 99 && value < 100) return ">99%";
   return value > 0 && value < 1 ? "<1%" : `${whole.format(value)}%`;
 }
 

@@ -22,6 +22,7 @@ import { DevicesPage } from "./pages/devices/DevicesPage";
 import { PipelinePage } from "./pages/pipelines/PipelinePage";
 import { PipelinesPage, StreamPipelines } from "./pages/pipelines/PipelinesPage";
 import { RecordsTab } from "./pages/records/RecordsTab";
+import { ReferencePage, SchemaPage, SchemasPage } from "./pages/SchemasPage";
 import { SignIn } from "./pages/SignIn";
 import { SqlPage } from "./pages/sql/SqlPage";
 import { ShardsTab } from "./pages/stream/ShardsTab";
@@ -43,6 +44,9 @@ const PAGES: Record<string, FunctionComponent> = {
   "/stream/records": () => <StreamPage tab={RecordsTab} />,
   "/stream/consumers": () => <StreamPage tab={StreamConsumers} />,
   "/stream/pipelines": () => <StreamPage tab={StreamPipelines} />,
+  "/schemas": SchemasPage,
+  "/schema": SchemaPage,
+  "/reference": ReferencePage,
   "/sql": SqlPage,
   "/dashboards": DashboardsPage,
   "/dashboard": DashboardPage,

@@ -62,7 +62,7 @@ export function usePoll<P extends keyof Reads>(path: P, params: Params | null, e
 }
 
 /** Polls a report on several streams. It asks only once about a stream that is denied: the audit log lists each denial. */
-export function usePollEach<P extends "streams/loads" | "streams/contents" | "consumers">(
+export function usePollEach<P extends "streams/loads" | "streams/contents">(
   path: P,
   streams: string[],
   everyMs: number,

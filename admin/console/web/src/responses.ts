@@ -4,6 +4,12 @@ export type Ack = { shard: number, sequence_number: string, };
 
 export type Advice = "split" | "one_key" | "not_needed" | "unknown";
 
+export type AlertPart = { alert: { condition: string, firing: number, keys: number,
+/**
+ * The records and windows that it has ignored, because it had too many keys.
+ */
+untracked: number, }, };
+
 export type BusyShard = { id: number, rates: Rates, hottest_key: HotKey | null, };
 
 /**
@@ -11,9 +17,16 @@ export type BusyShard = { id: number, rates: Rates, hottest_key: HotKey | null, 
  */
 export type Cause = "invalid" | "unauthenticated" | "denied" | "not_found" | "refused" | "unavailable" | "unknown_outcome" | "internal";
 
-export type ChartData = { "state": "loading", read: number, total: number, } | { "state": "ready", age_ms: number, result: SqlRows, streams: Array<SqlReport>, } | { "state": "failed", problem: Problem, };
+export type ChartData = { "state": "loading", read: number, total: number, } | { "state": "ready", now_ms: number, age_ms: number, result: SqlRows, streams: Array<SqlReport>, newest_ms: { [key in string]: number }, } | { "state": "failed", problem: Problem, };
+
+export type ChartHeight = "short" | "medium" | "tall";
 
 export type ChartKind = "line" | "bar" | "number" | "table";
+
+/**
+ * A chart's share of a row.
+ */
+export type ChartWidth = "quarter" | "third" | "half" | "full";
 
 /**
  * Clients that keep disconnecting each other, because they have one client id.
@@ -83,9 +96,17 @@ export type Dashboard = {
  */
 braid_dashboard: number,
 /**
- * The charts see the records that arrived in this many seconds before now.
+ * The charts see the records that arrived in this many seconds before the range's end.
  */
-range_s: number, charts: Array<SavedChart>, };
+range_s: number,
+/**
+ * The range's end, in ms since the epoch. The default is now.
+ */
+until_ms?: number,
+/**
+ * The text that each `$name` in the SQL stands for, until a viewer enters another.
+ */
+variables?: { [key in string]: string }, charts: Array<SavedChart>, };
 
 export type Devices = { things: Array<Thing>, has_more: boolean, rules: Array<Rule>, gateways: Array<Gateway>, jobs: Array<JobSummary>, };
 
@@ -159,6 +180,14 @@ means: string,
  */
 mend: Array<Step>, };
 
+export type Firing = { keys: Array<FiringKey>, total: number, };
+
+export type FiringKey = { key: string, since_ms: number,
+/**
+ * As text: a browser would round a large number.
+ */
+value: string, };
+
 export type Gateway = { host: string, mqtt_port: number, connections: number, fights: Array<ClientIdConflict>, expires_s: number, };
 
 export type HotKey = { key: string, percent: number, error_percent: number, };
@@ -202,7 +231,7 @@ truncated: boolean,
  */
 missing: Array<number>, };
 
-export type Pipeline = { advice: string | null, kind: string, name: string, state: "running" | "starting" | "waiting" | "denied" | "no_worker" | "pausing" | "paused" | "hidden", reason: string | null, waiting_since_ms: number | null, stream: string, error_stream: string, consumer_group: string, spec: Record<string, unknown> | null, schema: string | null, secrets: Array<string>, workers: Array<Worker>, uid: string, arn: string, owner: string, version: number, created_ms: number, updated_ms: number, tags: { [key in string]: string }, } & Partial<Progress> & Partial<QueryResults> & Partial<Slot>;
+export type Pipeline = { advice: string | null, kind: string, name: string, state: "running" | "starting" | "waiting" | "denied" | "no_worker" | "pausing" | "paused" | "hidden", reason: string | null, waiting_since_ms: number | null, stream: string, error_stream: string, consumer_group: string, spec: Record<string, unknown> | null, schema: string | null, secrets: Array<string>, workers: Array<Worker>, uid: string, arn: string, owner: string, version: number, created_ms: number, updated_ms: number, tags: { [key in string]: string }, } & Partial<Progress> & Partial<QueryResults> & Partial<Slot> & Partial<AlertPart>;
 
 export type Pipelines = { pipelines: Array<Pipeline>,
 /**
@@ -282,7 +311,23 @@ fields: Array<RecordField>, rows: number, };
 
 export type Rule = { name: string, sql: string, actions: Array<string>, };
 
-export type SavedChart = { title: string, kind: ChartKind, sql: string, };
+export type SavedChart = { title: string, kind: ChartKind, sql: string, unit?: string,
+/**
+ * A lower value is marked.
+ */
+threshold_low?: number,
+/**
+ * A higher value is marked.
+ */
+threshold_high?: number,
+/**
+ * A longer silence breaks a line. The default follows from the line's usual interval.
+ */
+gap_s?: number,
+/**
+ * Columns that name the series although they hold numbers.
+ */
+series?: Array<string>, width?: ChartWidth, height?: ChartHeight, };
 
 export type ScalePlan = { splits: number, merges: number, };
 
@@ -323,7 +368,11 @@ export type Slot = { slot: string, confirmed_lsn: string, retained_wal_bytes: nu
  */
 snapshots_left: number, };
 
-export type SqlColumn = { name: string, sql_type: string, is_number: boolean, };
+export type SqlColumn = { name: string, sql_type: string, is_number: boolean,
+/**
+ * A chart draws it. The other columns after the first name the series.
+ */
+is_value: boolean, };
 
 /**
  * What a query has read from one stream.
@@ -358,7 +407,7 @@ whole: SqlWhole | null, };
  */
 export type SqlWarning = {
 /**
- * `not_json`, `mismatch`, `non_finite`, `rounded`, `renamed`, `expired`, `text_order` or `natural_join`.
+ * `not_json`, `mismatch`, `non_finite`, `rounded`, `renamed`, `expired`, `text_order`, `tied_order` or `natural_join`.
  */
 kind: string, records: number,
 /**
@@ -370,7 +419,11 @@ column: string | null,
  */
 example: string | null, message: string, };
 
-export type SqlWhole = { rows: number, series: number, };
+export type SqlWhole = { rows: number, series: number,
+/**
+ * Each series has kept only its extremes in each span of the axis that is this wide.
+ */
+span: number | null, };
 
 /**
  * One step of a fix.
@@ -384,6 +437,16 @@ command: string | null, };
 export type StopCheck = { node: number | null, zone: string | null, safe: boolean, reasons: Array<string>, };
 
 export type StoredDashboard = { revision: number, dashboard: Dashboard, };
+
+export type StoredSchema = { version: number, stored_ms: number,
+/**
+ * Names and types.
+ */
+columns: Array<[string, string]>,
+/**
+ * A stream's whole declaration, as JSON text.
+ */
+declaration: string | null, };
 
 export type Stream = { arn: string | null, created_ms: number, shards: number, encrypted: boolean, deletion_protection: boolean, write_bytes_per_s: number, write_records_per_s: number, autoscale: [number, number] | null, scaling: Scaling | null, local_retention_ms: number | null, storage: StreamStorage | null, name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
 
@@ -442,6 +505,10 @@ export interface Reads {
   "shards/scale-plan": ScalePlan;
   "shard": ShardDetails;
   "record": Row;
+  "schemas": Array<string>;
+  "schema": StoredSchema;
+  "references": Array<string>;
+  "reference": StoredSchema;
   "dashboards": Array<string>;
   "dashboard": StoredDashboard;
   "consumers": { [key in string]: Report<Consumers> };
@@ -453,6 +520,7 @@ export interface Reads {
   "pipeline": Pipeline;
   "pipeline/failures": Failures;
   "pipeline/last-failure": LastFailure | null;
+  "alert/firing": Firing;
 }
 
 /** What a POST to each path returns. */

@@ -20,6 +20,7 @@ test("a user registers a device, reads its shadow, and revokes it", async () => 
   await cluster.braid("rule", "create", "hot", "SELECT * FROM 'farm/+/temp' WHERE temp > 30", "--stream", "hot");
   await shows(page.getByRole("row", { name: /temp > 30/ }), "stream hot");
   await shows(page.getByRole("row", { name: /valve/ }), "site=<b>north</b>");
+  await shows(page.getByRole("row", { name: /valve/ }), "Never connected");
   await cluster.braid("job", "create", "reboot", "--things", "*", "--operation", "reboot", "--rate", "1/h");
   await shows(page.getByRole("row", { name: /reboot.* 1 1 0 0 0 0$/ }), "In progress");
   await assertAccessible(page, "devices");

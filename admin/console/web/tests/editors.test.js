@@ -1,7 +1,8 @@
-// Creating and editing queries, deliveries and things.
+// Creating and editing queries, deliveries, triggers and things.
 
 import assert from "node:assert/strict";
 import { createPrivateKey, X509Certificate } from "node:crypto";
+import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { button, confirm, downloaded, fixture, shows, stat } from "./support/browser.js";
 import { Cluster, eventually } from "./support/cluster.js";
@@ -71,6 +72,50 @@ test("an edit of a delivery keeps the settings that the form lacks", async () =>
   await shows(stat(page, "First rows"), '{"seconds":95,"phone":"007"}');
   await confirm(page, "Save");
   assert.deepEqual(await spec(), { ...before, jq: "", interval_ms: 7_000 });
+});
+
+test("a trigger is created as its command would create it", async () => {
+  const { page } = env;
+  await page.goto("/stream/pipelines?stream=calls");
+  await button(page, "Create trigger").click();
+  await page.getByLabel("Name", { exact: true }).fill("trigger-1");
+  await page.getByRole("radio", { name: "Oldest" }).check();
+  await page.getByLabel("Function").fill("notify");
+  await page.getByLabel("Filter pattern").fill('{"phone": ["007"]}');
+  const spec = await create("trigger");
+  assert.deepEqual((await spec()).filters, ['{"phone": ["007"]}']);
+});
+
+test("a query's page has its SQL on the first screen, and says when a backfill is complete", async () => {
+  const { cluster, page } = env;
+  const sql = "SELECT window_start, count(*) AS n FROM calls GROUP BY ALL";
+  await cluster.braid(..."query create past --stream calls --tumble 1s --into counts --backfill".split(" "), sql);
+  await page.goto("/pipeline?kind=query&name=past");
+  await shows(page.locator(".page-head"), "Complete");
+  assert.equal(await stat(page, "SQL").innerText(), sql);
+  assert.ok((await stat(page, "SQL").boundingBox()).y < 400);
+});
+
+test("schemas and reference tables have pages, and SQL completes their names", async () => {
+  const { cluster, page } = env;
+  writeFileSync(`${cluster.directory}/owners.csv`, "phone,owner\n+1,ann\n");
+  await cluster.braid("reference", "set", "owners", "owners.csv");
+  await page.goto("/schemas");
+  await page.getByRole("link", { name: "calls" }).click();
+  await shows(page.getByRole("row", { name: /^seconds/ }), "int");
+  await page.goBack();
+  await page.getByRole("link", { name: "owners" }).click();
+  await shows(page.getByRole("row", { name: /^owner/ }), "string");
+  await page.getByRole("link", { name: "Query its rows" }).click();
+  await button(page, "Run").click();
+  await shows(stat(page, "Rows"), "ann");
+
+  const editor = page.getByRole("textbox", { name: "Query" });
+  await editor.fill("FROM calls SELECT pho");
+  await shows(page.locator(".completions"), "phone");
+  await editor.press("Tab");
+  assert.equal(await editor.inputValue(), "FROM calls SELECT phone");
+  assert.deepEqual(await page.locator(".sql-keyword").allInnerTexts(), ["FROM", "SELECT"]);
 });
 
 test("a thing is created with its key, and edited", async () => {

@@ -11,10 +11,14 @@ function load(path) {
 }
 
 const { braid, withFlags } = await load("shell.ts");
-const { duration, parseTime } = await load("format.ts");
+const { duration, parseTime, percent } = await load("format.ts");
 const { indentJson, preview } = await load("payload.ts");
 const { slope, trend } = await load("trend.ts");
 const { layOut } = await load("pages/stream/braid.ts");
+const { joinFindings } = await load("pages/cluster/findings.ts");
+const { axisRange, gapsOf, silenceMax } = await load("pages/sql/timeline.ts");
+const { numberLabel } = await load("pages/sql/values.ts");
+const { completions, variablesIn, withVariables } = await load("syntax.ts");
 
 test("a shell gets each word of a command as it was, and no control character", () => {
   const words = [
@@ -99,4 +103,65 @@ test("the braid keeps the newest crossings of a long lineage", () => {
   );
   assert.deepEqual([strands[0].bottom, strands.at(-1).top, strands.at(-1).ribbons.length], [height, 0, 2]);
   assert.ok(strands.every(({ top, bottom }) => top < bottom));
+});
+
+test("rounding makes no number whole, and moves none onto a threshold", () => {
+  for (const [text, label, marks] of [
+    ["99.996", "99.996"],
+    ["99.99997", "99.99997"],
+    ["-1000.001", "-1000.001"],
+    ["19.364864864", "19.36"],
+    ["0.000012346", "0.00001235"],
+    ["2.9999999999999996", "3"],
+    ["2026", "2026"],
+    ["1234567.891", "1,234,567.89"],
+    ["30.504", "30.504 °C", { unit: "°C", threshold_high: 30.5 }],
+    ["nan", "nan"],
+  ]) {
+    assert.equal(numberLabel(text, marks), label);
+  }
+  assert.equal(percent(99.6), ">99%");
+});
+
+test("a line bridges one missing reading, and breaks at two", () => {
+  const gaps = (times, span = 0, given) => gapsOf(times, times, silenceMax(times, span, given));
+  assert.deepEqual(gaps([0, 1, 2, 3, 5, 6, 9, 10]), [[5, 6]]);
+  assert.deepEqual(gaps([0, 1, 106]), [[1, 2]]);
+  assert.deepEqual(gaps([0, 0, 0, 0, 0, 0, 60, 60, 60, 60, 120]), [], "batches");
+  assert.deepEqual(gaps([0, 1, 2, 3, 15, 16, 40], 8), [[5, 6]], "thinned points");
+  assert.deepEqual(gaps([0, 1, 2, 106], 0, 120), []);
+  assert.deepEqual(gapsOf([0, 1, 2, 9], [5, null, 5, 5], 3), [[2, 3]], "a point of another series");
+});
+
+test("a live axis has its whole period, unless the records are about another time", () => {
+  const period = { from: 1000, until: 1060, present: 1060 };
+  assert.deepEqual(axisRange([1010, 1020], period), [1000, 1060]);
+  assert.deepEqual(axisRange([970, 990], period), [970, 1060]);
+  assert.deepEqual(axisRange([10, 20], period), [10, 20]);
+});
+
+test("a variable is one string, and is not replaced in strings, names or comments", () => {
+  const rest = ` '$b''$b' "$b" E'\\'$b' $$ $b $$ $q$ $b $q$ x$b /* $b */ -- $b`;
+  assert.deepEqual(variablesIn(`$a${rest}\n$c`), ["a", "c"]);
+  assert.equal(withVariables(`$a${rest}`, new Map([["a", "' OR $b --"]])), `(''' OR $b --')${rest}`);
+});
+
+test("a completion is spelled as SQL needs it", () => {
+  assert.deepEqual(completions("FROM my", ["my-room", "MyData", "other"]).matches, ['"my-room"', "MyData"]);
+  assert.deepEqual(completions("SELECT 'my", ["my-room"]).matches, []);
+  assert.deepEqual(completions("SELECT temp", ["temp", "temperature"]).matches, []);
+});
+
+test("a finding about each node appears once, with each node's command", () => {
+  const finding = (node, means) => ({
+    urgency: "soon",
+    what: `Node ${node}`,
+    means,
+    mend: [{ say: `Restart node ${node}.`, command: `restart ${node}` }],
+  });
+  const [joined, other] = joinFindings([finding(1, "same"), finding(2, "other"), finding(3, "same")]);
+  assert.deepEqual(joined.subjects, ["Node 1", "Node 3"]);
+  assert.deepEqual(joined.steps, [{ say: "Restart node N.", commands: ["restart 1", "restart 3"] }]);
+  assert.deepEqual(other.subjects, ["Node 2"]);
+  assert.equal(joinFindings([1, 2].map((node) => ({ ...finding(node, "same"), urgency: "now" }))).length, 2);
 });

@@ -162,3 +162,21 @@ test("a trigger that is stuck shows why", async () => {
   await page.getByRole("link", { name: "notify" }).click();
   await shows(page.getByRole("alert"), "worker.toml");
 });
+
+test("a consumer that lags comes first, although its stream is the last of many", async () => {
+  const { cluster, page } = env;
+  await cluster.braid("stream", "create", "many-z");
+  await cluster.put("many-z", records(1, "old"));
+  await cluster.readAsGroup("many-z", "slow", /old/);
+  await cluster.put("many-z", records(3, "new"));
+  for (let n = 0; n < 50; n++) await cluster.kinesis("CreateStream", { StreamName: `many-${n}`, ShardCount: 1 });
+  await eventually("the streams", async () =>
+    (await cluster.json("stream", "list")).every(({ status }) => status === "ACTIVE"),
+  );
+  await cluster.put("many-0", records(1, "old"));
+  await cluster.readAsGroup("many-0", "quick", /old/);
+  await page.goto("/consumers?filter=many-");
+  await shows(page.locator("tbody tr").first(), "slow");
+  await shows(page.locator("tbody tr").last(), "quick");
+  assert.equal(await button(page, "Next").count(), 0);
+});

@@ -37,7 +37,7 @@ async function latency() {
     await sleep((n * 1000) / MESSAGES);
     const start = Date.now();
     await publish(100 + n);
-    await page.waitForFunction((text) => document.querySelector("figcaption b").textContent === text, String(100 + n));
+    await page.waitForFunction((text) => document.querySelector("figcaption b").textContent === text, `${100 + n}%`);
     times.push(Date.now() - start);
   }
   times.sort((a, b) => a - b);

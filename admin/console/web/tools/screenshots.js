@@ -50,7 +50,7 @@ async function sql() {
 }
 
 async function dashboard() {
-  const page = await newPage(browser, cluster.url, { viewport: { width: 1280, height: 760 } });
+  const page = await newPage(browser, cluster.url, { viewport: { width: 1280, height: 800 } });
   await visit(
     page,
     TOUR.find(([name]) => name === "dashboard"),

@@ -91,12 +91,15 @@ export function ActionDialog({ title, verb, command, isConfirmed = true, run, on
   );
 }
 
-type FieldProps = Pick<InputHTMLAttributes, "min" | "max" | "maxLength" | "placeholder" | "required"> & {
+type FieldProps = Pick<
+  InputHTMLAttributes,
+  "min" | "max" | "step" | "pattern" | "maxLength" | "placeholder" | "required"
+> & {
   label: string;
   hint?: string;
   /** Why the value is not allowed. It takes the place of the hint. */
   error?: string | false;
-  type?: "text" | "number" | "search" | "password";
+  type?: "text" | "number" | "search" | "password" | "datetime-local";
   suggestions?: string[];
   value: string;
   onValue: (value: string) => void;

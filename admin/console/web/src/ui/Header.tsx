@@ -10,6 +10,7 @@ import { announce } from "./Toast";
 const SECTIONS = [
   { name: "Cluster", href: "/", key: "c", paths: /^\/$/ },
   { name: "Streams", href: "/streams", key: "s", paths: /^\/stream/ },
+  { name: "Schemas", href: "/schemas", key: "m", paths: /^\/(schema|reference)/ },
   { name: "SQL", href: "/sql", key: "q", paths: /^\/sql/ },
   { name: "Dashboards", href: "/dashboards", key: "b", paths: /^\/dashboard/ },
   { name: "Consumers", href: "/consumers", key: "o", paths: /^\/consumer/ },

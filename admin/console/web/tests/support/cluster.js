@@ -88,8 +88,9 @@ export class Cluster {
     return JSON.parse(await this.braid("-o", "json", ...args));
   }
 
-  async dashboard(name, range_s, charts) {
-    writeFileSync(join(this.directory, "dashboard.json"), JSON.stringify({ braid_dashboard: 1, range_s, charts }));
+  async dashboard(name, range_s, charts, options = {}) {
+    const dashboard = { braid_dashboard: 2, range_s, charts, ...options };
+    writeFileSync(join(this.directory, "dashboard.json"), JSON.stringify(dashboard));
     await this.braid("dashboard", "import", name, "dashboard.json", "--replace");
   }
 
@@ -140,7 +141,7 @@ export class Cluster {
     });
     const body = await response.text();
     assert.equal(response.status, 200, body);
-    return JSON.parse(body);
+    return JSON.parse(body || "{}");
   }
 
   /** Offers `record(0)`, `record(1)`, … at a rate. Returns the function that stops it. */

@@ -10,12 +10,9 @@ export const FARM_FILE = resolve("../../../docs/examples/farm/dashboard.json");
 const run = promisify(execFile);
 
 export async function createFarm(cluster) {
-  const dry = "SELECT window_start, bed, avg(moisture) AS moisture FROM soil GROUP BY ALL HAVING avg(moisture) < 20";
+  const alert = "alert create dry --stream soil --by bed --resolve-after 4s --into dry-beds --no-wait --when";
   await cluster.braid("stream", "create", "soil");
-  await cluster.braid(
-    ..."query create dry --stream soil --tumble 3s --late 1s --into dry-beds --no-wait".split(" "),
-    dry,
-  );
+  await cluster.braid(...alert.split(" "), "moisture < 20");
   await cluster.braid("dashboard", "import", "farm", FARM_FILE);
 }
 

@@ -1,5 +1,6 @@
 // A cluster with something on every page, and a tour of the pages. For the accessibility test and for screenshots.
 
+import { writeFileSync } from "node:fs";
 import { button, shows } from "./browser.js";
 import { createFarm } from "./farm.js";
 import { keysIn } from "./records.js";
@@ -11,8 +12,15 @@ export async function populate(cluster, scale) {
   await braid("stream create orders --shards 2 --retention 7d --tag team=billing");
   await braid("stream create sensors --on-demand");
   await createFarm(cluster);
+  await cluster.braid(
+    ..."query create means --stream soil --tumble 3s --late 1s --into soil-means --no-wait".split(" "),
+    "SELECT window_start, bed, avg(moisture) AS moisture\nFROM soil\nGROUP BY ALL",
+  );
+  await cluster.braid("schema", "set", "soil", "bed string, moisture double");
+  writeFileSync(`${cluster.directory}/beds.csv`, "bed,crop\nnorth,kale\n");
+  await braid("reference set beds beds.csv");
   cluster.offer("soil", 10, (n) => {
-    const [bed, level] = [["north", "south", "west"][n % 3], 14 + 12 * (n % 3)];
+    const [bed, level] = [["north", "south", "west"][n % 3], 16 + 12 * (n % 3)];
     return [bed, JSON.stringify({ bed, moisture: Math.round(10 * level + 50 * Math.sin(n / 90 + level)) / 10 })];
   });
   for (const step of ["split clicks 1", "split clicks 0", "merge clicks 6 3", "split clicks 2", "split clicks 7"]) {
@@ -96,17 +104,24 @@ export const TOUR = [
     "Each stream",
     runs("SELECT date_trunc('second', _arrival) AS time, sum(total) FROM orders GROUP BY 1"),
   ],
+  ["schemas", "/schemas", "beds"],
+  ["schema", "/schema?name=soil", "moisture"],
+  ["reference", "/reference?name=beds", "crop"],
   ["dashboards", "/dashboards", "farm"],
   ["dashboard", "/dashboard?name=farm", "driest"],
+  ["range", "/dashboard?name=farm", "driest", presses("dialog", "From and until…")],
+  ["edit-chart", "/dashboard?name=farm", "driest", openChartOptions],
   ["chart", "/stream/records?stream=soil", "north", presses(".u-over", "moisture")],
   ["consumers", "/consumers", "audit"],
   ["consumer", "/consumer?stream=orders&name=billing&kind=group", "Shard 1"],
   ["reset", "/consumer?stream=orders&name=billing&kind=group", "billing-1", opens("Reset")],
   ["pipelines", "/pipelines", "Waiting"],
   ["pipeline", "/pipeline?kind=delivery&name=lake", "order 17"],
-  ["query", "/pipeline?kind=query&name=dry", "dry-beds"],
-  ["edit-query", "/pipeline?kind=query&name=dry", "dry-beds", presses(".preview", "Edit", "Preview")],
+  ["query", "/pipeline?kind=query&name=means", "soil-means"],
+  ["alert", "/pipeline?kind=alert&name=dry", "dry-beds"],
+  ["edit-query", "/pipeline?kind=query&name=means", "soil-means", presses(".preview", "Edit", "Preview")],
   ["create-delivery", "/pipelines", "lake", presses("dialog", "Create delivery")],
+  ["create-trigger", "/pipelines", "lake", presses("dialog", "Create trigger")],
   ["create-thing", "/devices", "site=north", presses("dialog", "Create thing")],
   ["devices", "/devices", "site=north"],
   ["device", "/device?name=pump", "Its own topics"],
@@ -119,6 +134,11 @@ export async function visit(page, [, url, text, act]) {
   await shows(page, text);
   await act?.(page);
   await page.locator(".loading").first().waitFor({ state: "detached" });
+}
+
+async function openChartOptions(page) {
+  await button(page, "Edit").last().click();
+  await page.getByText("Unit, thresholds and size").click();
 }
 
 async function openRecord(page) {

@@ -7,6 +7,7 @@ import { Command } from "../../ui/Command";
 import { Loaded } from "../../ui/Loaded";
 import { Badge, Notice, Page, Panel, Stat, type Tone } from "../../ui/Page";
 import { paged, Table } from "../../ui/Table";
+import { joinFindings } from "./findings";
 import { isPresent, Zones } from "./Zones";
 
 const URGENCY: Record<Finding["urgency"], { tone: Tone; label: string; verdict: string }> = {
@@ -83,17 +84,22 @@ function Findings({ diagnosis }: { diagnosis: Diagnosis }) {
   }
   return (
     <Panel title="Findings">
-      {diagnosis.findings.map((finding, index) => (
+      {joinFindings(diagnosis.findings).map((finding, index) => (
         <article key={index} class="finding">
           <Badge tone={URGENCY[finding.urgency].tone}>{URGENCY[finding.urgency].label}</Badge>
           <div>
-            <h3>{visible(finding.what)}</h3>
+            {finding.subjects.map((what) => (
+              <h3 key={what}>{visible(what)}</h3>
+            ))}
             <p>{visible(finding.means)}</p>
+            {finding.subjects.length > 1 && <p class="muted">Take all steps for one of these before the next.</p>}
             <ol>
-              {finding.mend.map(({ say, command }, step) => (
+              {finding.steps.map(({ say, commands }, step) => (
                 <li key={step}>
                   {visible(say)}
-                  {command && <Command line={visible(command)} />}
+                  {commands.map((command) => (
+                    <Command key={command} line={visible(command)} />
+                  ))}
                 </li>
               ))}
             </ol>

@@ -1,17 +1,21 @@
-// Who reads, the furthest behind first: for a page of streams, or for one.
+// Who reads, the furthest behind first: for all streams, or for one.
 
-import { withQuery, type Consumer, type Lag, type Reads, type Stream, type StreamSummary } from "../../api";
+import { withQuery, type Consumer, type Lag, type Stream, type StreamSummary } from "../../api";
 import { counted, duration, number, sentence, visible } from "../../format";
-import { usePoll, usePollEach } from "../../poll";
+import { usePoll } from "../../poll";
 import { links } from "../../router";
 import { braid } from "../../shell";
 import { Empty, Loaded } from "../../ui/Loaded";
 import { Notice, Page } from "../../ui/Page";
 import { FilterBox, matchesFilter, paged, Table } from "../../ui/Table";
-import { STREAMS_PER_PAGE } from "../StreamsPage";
 import { LAG_COLUMNS, LagCells } from "./lag";
+import { useReports, type StreamReport } from "./reports";
 
-type StreamReport = Reads["consumers"][string] & { stream: string };
+/** Each stream costs the cluster three calls at each refresh. */
+const STREAMS_MAX = 1_000;
+const CONSUMERS_PER_PAGE = 50;
+/** A reader that is less behind keeps up. */
+const BEHIND_MS_MIN = 5_000;
 
 export const KINDS: Record<Consumer["kind"], string> = {
   group: "Consumer group",
@@ -31,7 +35,7 @@ export function ConsumersPage() {
   const streams = usePoll("streams", {}, 10_000);
   return (
     <Page title="Consumers" actions={<FilterBox label="Filter by stream" />}>
-      <Loaded from={streams}>{(all) => <PageOfStreams streams={all} />}</Loaded>
+      <Loaded from={streams}>{(all) => <AllConsumers streams={all} />}</Loaded>
     </Page>
   );
 }
@@ -40,10 +44,9 @@ export function StreamConsumers({ stream }: { stream: Stream }) {
   return <Consumers streams={[stream.name]} />;
 }
 
-function PageOfStreams({ streams }: { streams: StreamSummary[] }) {
+function AllConsumers({ streams }: { streams: StreamSummary[] }) {
   const serving = streams.filter(({ name, status }) => ["ACTIVE", "UPDATING"].includes(status) && matchesFilter(name));
-  const [shown, pager] = paged(serving, STREAMS_PER_PAGE);
-  if (shown.length === 0) {
+  if (serving.length === 0) {
     return (
       <Empty title={streams.length > 0 ? "No stream matches the filter" : "No streams yet"}>
         Consumers appear here once they read <a href="/streams">a stream</a>.
@@ -52,29 +55,31 @@ function PageOfStreams({ streams }: { streams: StreamSummary[] }) {
   }
   return (
     <>
-      {pager && <Notice tone="neutral">This page shows the consumers of {counted(shown.length, "stream")}.</Notice>}
-      <Consumers streams={shown.map(({ name }) => name)} />
-      {pager}
+      {serving.length > STREAMS_MAX && (
+        <Notice tone="warn">
+          These are the consumers of the first {number(STREAMS_MAX)} of {counted(serving.length, "stream")}. Filter for
+          the others.
+        </Notice>
+      )}
+      <Consumers streams={serving.slice(0, STREAMS_MAX).map(({ name }) => name)} />
     </>
   );
 }
 
 function Consumers({ streams }: { streams: string[] }) {
-  const reports = usePollEach("consumers", streams, 3_000);
-  return (
-    <Loaded from={reports}>
-      {(found) => (
-        <ConsumerTable reports={[...found].map(([stream, report]) => ({ stream, ...report }))} at={reports.at} />
-      )}
-    </Loaded>
-  );
+  const reports = useReports(streams);
+  return <Loaded from={reports}>{(found) => <ConsumerTable reports={found} at={reports.at} />}</Loaded>;
+}
+
+/** In steps, so that readers that keep up don't swap places at each refresh. */
+function lagRank({ behind_ms = 0, unread_records = 0 }: Consumer): number {
+  return unread_records > 0 && behind_ms >= BEHIND_MS_MIN ? Math.floor(Math.log2(behind_ms)) : 0;
 }
 
 function ConsumerTable({ reports, at }: { reports: StreamReport[]; at: number }) {
   const rows = reports.flatMap(({ stream, consumers = [] }) => consumers.map((consumer) => ({ stream, ...consumer })));
-  // By whole minutes, so that readers that keep up don't swap places at each refresh.
-  const minutes = (consumer: Consumer) => Math.floor((consumer.behind_ms ?? 0) / 60_000);
-  rows.sort((a, b) => minutes(b) - minutes(a));
+  rows.sort((left, right) => lagRank(right) - lagRank(left));
+  const [shown, pager] = paged(rows, CONSUMERS_PER_PAGE);
   const incomplete = reports.filter(({ error, missing_shards }) => error ?? missing_shards);
   return (
     <>
@@ -87,10 +92,11 @@ function ConsumerTable({ reports, at }: { reports: StreamReport[]; at: number })
       {rows.length > 0 && (
         <div class="panel">
           <Table label="Consumers" columns={["Consumer", "Stream", "Kind", ...LAG_COLUMNS, "#Members", "#Last read"]}>
-            {rows.map((row) => (
+            {shown.map((row) => (
               <ConsumerRow key={JSON.stringify([row.stream, row.kind, row.consumer])} row={row} at={at} />
             ))}
           </Table>
+          {pager}
         </div>
       )}
     </>

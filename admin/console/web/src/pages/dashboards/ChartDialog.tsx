@@ -1,30 +1,35 @@
 // Edits a chart beside its live preview, and saves it on a dashboard.
 
 import { useState } from "preact/hooks";
-import { change, get, toProblem, withQuery, type SavedChart, type StoredDashboard } from "../../api";
+import { change, get, toProblem, withQuery, type Dashboard, type SavedChart, type StoredDashboard } from "../../api";
 import { ON_CHANGE, usePoll } from "../../poll";
 import { links, navigate } from "../../router";
-import { ActionDialog, Choice, Field, TextArea, type Closable } from "../../ui/Dialog";
-import { dashboardOf, DEFAULT_RANGE_S } from "./live";
+import { ActionDialog, Choice, Field, type Closable } from "../../ui/Dialog";
+import { SqlEditor } from "../sql/SqlEditor";
+import { ChartOptions, heightOf } from "./ChartOptions";
+import { dashboardOf, VERSION } from "./live";
 import { LiveChart, NEEDS } from "./LiveChart";
+import { shownVariables } from "./view";
 
 const KINDS = { line: "Line", bar: "Bars", number: "Number", table: "Table" };
 
 interface Props extends Closable {
   chart: SavedChart;
-  rangeS?: number;
+  /** Has the preview's range and variables. */
+  shown: Dashboard;
   /** Without it, the user names a dashboard. */
   onSave?: (chart: SavedChart) => Promise<unknown>;
   onRemove?: () => void;
 }
 
-export function ChartDialog({ rangeS = DEFAULT_RANGE_S, onSave, onRemove, onClose, ...props }: Props) {
+export function ChartDialog({ shown, onSave, onRemove, onClose, ...props }: Props) {
   const [chart, setChart] = useState(props.chart);
   const [previewed, setPreviewed] = useState(chart.sql);
   const [name, setName] = useState("");
   const names = usePoll("dashboards", onSave ? null : {}, ON_CHANGE).data;
+  const preview = { ...chart, sql: previewed };
   const run = async () => {
-    await (onSave ? onSave(chart) : append(name.trim(), chart, rangeS));
+    await (onSave ? onSave(chart) : append(name.trim(), chart, shown.range_s));
     return "The chart is saved.";
   };
   return (
@@ -49,9 +54,9 @@ export function ChartDialog({ rangeS = DEFAULT_RANGE_S, onSave, onRemove, onClos
         )}
         <Choice label="Show as" options={KINDS} value={chart.kind} onValue={(kind) => setChart({ ...chart, kind })} />
       </div>
-      <TextArea
+      <SqlEditor
         label="SQL"
-        required
+        onRun={() => setPreviewed(chart.sql)}
         placeholder="SELECT _arrival, device, temp FROM sensors"
         value={chart.sql}
         onValue={(sql) => setChart({ ...chart, sql })}
@@ -67,9 +72,10 @@ export function ChartDialog({ rangeS = DEFAULT_RANGE_S, onSave, onRemove, onClos
         )}
         <small class="muted">{NEEDS[chart.kind]}</small>
       </div>
+      <ChartOptions chart={chart} onChart={setChart} />
       {previewed && (
-        <div class="stack live">
-          <LiveChart chart={{ title: "Preview", kind: chart.kind, sql: previewed }} rangeS={rangeS} />
+        <div class={`stack live ${heightOf(chart)}`}>
+          <LiveChart chart={preview} shown={{ ...shown, variables: shownVariables([preview], shown) }} />
         </div>
       )}
     </ActionDialog>
@@ -85,7 +91,7 @@ async function append(name: string, chart: SavedChart, rangeS: number): Promise<
   await change("dashboard/change", {
     name,
     revision,
-    file: JSON.stringify({ ...dashboard, charts: [...dashboard.charts, chart] }),
+    file: JSON.stringify({ ...dashboard, braid_dashboard: VERSION, charts: [...dashboard.charts, chart] }),
   });
   navigate(links.dashboard(name));
 }

@@ -1,22 +1,24 @@
-// One dashboard. The URL may hold another time range than the saved one.
+// One dashboard, and the changes to it.
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { change, toProblem, type Dashboard, type SavedChart, type StoredDashboard } from "../../api";
 import { download } from "../../files";
-import { duration, sentence, visible } from "../../format";
+import { sentence, visible } from "../../format";
 import { usePoll } from "../../poll";
-import { navigate, param, setParams } from "../../router";
+import { navigate, param } from "../../router";
 import { braid } from "../../shell";
-import { ActionDialog, Choice } from "../../ui/Dialog";
+import { ActionDialog } from "../../ui/Dialog";
 import { Empty, Failed, Loaded, OldData } from "../../ui/Loaded";
 import { Badge, Page, Panel } from "../../ui/Page";
 import { announce } from "../../ui/Toast";
+import { storedZone, storeZone, type Zone } from "../../zone";
 import { ChartDialog } from "./ChartDialog";
-import { useLive } from "./live";
+import { heightOf, widthOf } from "./ChartOptions";
+import { useLive, VERSION } from "./live";
 import { ChartBody } from "./LiveChart";
-
-const RANGES_S = [60, 300, 900, 3_600, 21_600, 86_400, 604_800];
+import { Toolbar } from "./Toolbar";
+import { differs, showBetween, shownDashboard } from "./view";
 
 export function DashboardPage() {
   const name = param("name");
@@ -43,13 +45,11 @@ export function DashboardPage() {
   );
 }
 
-const shownRange = ({ range_s }: Dashboard): number => Number(param("range")) || range_s;
-
 interface Editor {
   /** Without an index, adds a chart. */
   edit: (index?: number) => void;
   moveUp: (index: number) => void;
-  saveRange: () => void;
+  saveView: () => void;
   deleteAll: () => void;
 }
 
@@ -61,7 +61,11 @@ function editorOf(
   const { charts } = dashboard;
   const onClose = () => show(undefined);
   const save = (changes: Partial<Dashboard>) =>
-    change("dashboard/change", { name, revision, file: JSON.stringify({ ...dashboard, ...changes }) });
+    change("dashboard/change", {
+      name,
+      revision,
+      file: JSON.stringify({ ...dashboard, ...changes, braid_dashboard: VERSION }),
+    });
   const saveNow = (changes: Partial<Dashboard>) =>
     void save(changes).catch((error) => announce(sentence(toProblem(error).message)));
   const confirm = (verb: string, what: string, command: string | null, run: () => Promise<unknown>) =>
@@ -84,14 +88,14 @@ function editorOf(
       show(
         <ChartDialog
           chart={chart ?? { title: "", kind: "line", sql: "" }}
-          rangeS={shownRange(dashboard)}
+          shown={shownDashboard(dashboard)}
           {...{ onSave, onRemove, onClose }}
         />,
       );
     },
     moveUp: (index) =>
       saveNow({ charts: charts.toSpliced(index - 1, 2, ...charts.slice(index - 1, index + 1).reverse()) }),
-    saveRange: () => saveNow({ range_s: shownRange(dashboard) }),
+    saveView: () => saveNow(shownDashboard(dashboard)),
     deleteAll: () =>
       confirm("Delete", name, braid("dashboard delete", [name]), () =>
         change("dashboard/change", { name, revision }).then(() => navigate("/dashboards")),
@@ -100,54 +104,54 @@ function editorOf(
 }
 
 function Charts({ dashboard, editor }: { dashboard: Dashboard; editor: Editor }) {
-  const shown = { ...dashboard, range_s: shownRange(dashboard) };
+  const shown = shownDashboard(dashboard);
   // Other charts or another range end the pause.
   const [paused, setPaused] = useState<string>();
   const isPaused = paused === JSON.stringify(shown);
+  const isLive = shown.until_ms === undefined;
   const live = useLive(shown, isPaused);
-  const ranges = Object.fromEntries(
-    [...RANGES_S, dashboard.range_s, shown.range_s].map((range) => [range, duration(range * 1000)]),
-  );
+  const [zone, setZone] = useState(storedZone());
+  const onZone = (chosen: Zone) => {
+    storeZone(chosen);
+    setZone(chosen);
+  };
   if (dashboard.charts.length === 0) return <Empty title="No charts yet">Add one with the button above.</Empty>;
   return (
     <>
-      <div class="actions start toolbar">
-        <Choice
-          label="Records of the last"
-          options={ranges}
-          value={String(shown.range_s)}
-          onValue={(range) => setParams({ range })}
-        />
-        {shown.range_s !== dashboard.range_s && <button onClick={editor.saveRange}>Save range</button>}
-        <button onClick={() => setPaused(isPaused ? undefined : JSON.stringify(shown))}>
-          {isPaused ? "Resume" : "Pause"}
-        </button>
-        {!live.isOld && <Badge tone={isPaused ? "neutral" : "good"}>{isPaused ? "Paused" : "Live"}</Badge>}
-      </div>
+      <Toolbar saved={dashboard} {...{ shown, zone, onZone }}>
+        {differs(shown, dashboard) && <button onClick={editor.saveView}>Save view</button>}
+        {isLive && (
+          <button onClick={() => setPaused(isPaused ? undefined : JSON.stringify(shown))}>
+            {isPaused ? "Resume" : "Pause"}
+          </button>
+        )}
+        {isLive && !live.isOld && <Badge tone={isPaused ? "neutral" : "good"}>{isPaused ? "Paused" : "Live"}</Badge>}
+      </Toolbar>
       {live.problem && !live.data ? <Failed problem={live.problem} /> : <OldData from={live} />}
       <div class={live.isOld ? "dashboard live old" : "dashboard live"}>
-        {dashboard.charts.map(({ title, kind }, index) => (
-          <div key={index}>
-            <Panel
-              title={visible(title)}
-              aside={
-                <>
-                  {index > 0 && (
-                    <button class="quiet" aria-label="Move up" onClick={() => editor.moveUp(index)}>
-                      ↑
-                    </button>
-                  )}
-                  <button class="quiet" onClick={() => editor.edit(index)}>
-                    Edit
-                  </button>
-                </>
-              }
-            >
-              <ChartBody kind={kind} data={live.data?.[index]} />
+        {dashboard.charts.map((chart, index) => (
+          <div key={index} class={`${widthOf(chart)} ${heightOf(chart)}`}>
+            <Panel title={visible(chart.title)} aside={<ChartButtons index={index} editor={editor} />}>
+              <ChartBody {...{ chart, shown, zone }} data={live.data?.[index]} onZoom={showBetween} />
             </Panel>
           </div>
         ))}
       </div>
+    </>
+  );
+}
+
+function ChartButtons({ index, editor }: { index: number; editor: Editor }) {
+  return (
+    <>
+      {index > 0 && (
+        <button class="quiet" aria-label="Move up" onClick={() => editor.moveUp(index)}>
+          ↑
+        </button>
+      )}
+      <button class="quiet" onClick={() => editor.edit(index)}>
+        Edit
+      </button>
     </>
   );
 }

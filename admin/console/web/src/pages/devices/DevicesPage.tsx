@@ -16,7 +16,12 @@ export const lastSeen = ({ last_seen_ms: ms }: Thing) => (ms === null ? "Never" 
 export const rights = ({ policy }: Thing) => policy ?? "Its own topics";
 
 export function ThingState({ thing }: { thing: Thing }) {
-  return thing.revoked ? <Badge tone="bad">Revoked</Badge> : <Badge tone="good">Active</Badge>;
+  if (thing.revoked) return <Badge tone="bad">Revoked</Badge>;
+  return thing.last_seen_ms === null ? (
+    <Badge tone="neutral">Never connected</Badge>
+  ) : (
+    <Badge tone="good">Active</Badge>
+  );
 }
 
 export function Attributes({ thing }: { thing: Thing }) {

@@ -1,4 +1,5 @@
-// Creates or edits a delivery or a query, with a preview on stored records. It sends only what the user has changed.
+// Creates or edits a delivery or a query, with a preview on stored records, or creates a trigger.
+// It sends only what the user has changed.
 
 import { useEffect, useState } from "preact/hooks";
 import { change, read, toProblem, type Pipeline, type Preview, type Problem } from "../../api";
@@ -9,7 +10,8 @@ import { braid } from "../../shell";
 import { ActionDialog, Choice, Field, TextArea, type Closable } from "../../ui/Dialog";
 import { Notice } from "../../ui/Page";
 import { Refusal } from "../sql/Result";
-import { SETTINGS, valuesOf, type Setting, type Values } from "./settings";
+import { SqlEditor } from "../sql/SqlEditor";
+import { isEditable, SETTINGS, valuesOf, type Setting, type Values } from "./settings";
 
 export function EditDialog({
   kind,
@@ -60,6 +62,7 @@ export function EditDialog({
             return (
               <Choice key={flag} {...bound} options={options} value={bound.value || (Object.keys(options)[0] ?? "")} />
             );
+          if (flag === "sql") return <SqlEditor key={flag} {...bound} placeholder={placeholder} />;
           if (input === "code") return <TextArea key={flag} {...bound} {...{ placeholder, required }} />;
           return (
             <Field
@@ -73,11 +76,14 @@ export function EditDialog({
         })}
       </div>
       <div class="actions start">
-        <button type="button" onClick={() => setPreviewed(draft)}>
-          Preview
-        </button>
+        {isEditable(kind) && (
+          <button type="button" onClick={() => setPreviewed(draft)}>
+            Preview
+          </button>
+        )}
         <small class="muted">
-          It runs on some of the oldest and newest records, and writes nothing. “braid {kind}” has more settings.
+          {isEditable(kind) && "It runs on some of the oldest and newest records, and writes nothing. "}“braid {kind}”
+          has more settings.
         </small>
       </div>
       {previewed && JSON.stringify({ ...previewed, name }) === JSON.stringify(draft) && <Rows draft={previewed} />}

@@ -19,7 +19,7 @@ export function Failures({ pipeline }: { pipeline: Pipeline }) {
   const list = usePoll("pipeline/failures", { kind, name }, ON_CHANGE, JSON.stringify([totals?.failed, replayed]));
   const [opened, setOpened] = useState<Failure>();
   const [isReplaying, setReplaying] = useState(false);
-  const replay = !pipeline.spec?.window && (
+  const replay = kind !== "alert" && !pipeline.spec?.window && (
     <button disabled={!list.data?.failures.length} onClick={() => setReplaying(true)}>
       Replay
     </button>

@@ -1,4 +1,4 @@
-// One delivery, trigger, query or source: its state, lag and failures; pause and resume.
+// One delivery, trigger, query, alert or source: its state, lag and failures; pause and resume.
 
 import { useState } from "preact/hooks";
 import { change, type Pipeline } from "../../api";
@@ -10,10 +10,12 @@ import { ActionDialog, type Closable } from "../../ui/Dialog";
 import { Loaded } from "../../ui/Loaded";
 import { Facts, Notice, Page, Panel, Stat } from "../../ui/Page";
 import { LagCharts, LagStats } from "../consumers/lag";
+import { Highlighted } from "../sql/SqlEditor";
+import { Firing } from "./Alerts";
 import { EditDialog } from "./EditDialog";
 import { Failures } from "./Failures";
 import { PipelineState } from "./PipelinesPage";
-import { described, SETTINGS } from "./settings";
+import { described, isEditable } from "./settings";
 
 type Verb = "pause" | "resume";
 
@@ -27,11 +29,11 @@ export function PipelinePage() {
     <Page
       title={name || "Pipeline"}
       parent={{ name: "Pipelines", href: "/pipelines" }}
-      badge={pipeline.data && <PipelineState state={pipeline.data.state} />}
+      badge={pipeline.data && <PipelineState pipeline={pipeline.data} />}
       actions={
         pipeline.data && (
           <>
-            {SETTINGS[kind] && pipeline.data.spec && <button onClick={() => setEdited(pipeline.data)}>Edit</button>}
+            {isEditable(kind) && pipeline.data.spec && <button onClick={() => setEdited(pipeline.data)}>Edit</button>}
             <button onClick={() => setVerb(isPaused ? "resume" : "pause")}>{isPaused ? "Resume" : "Pause"}</button>
           </>
         )
@@ -71,21 +73,26 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
           <Stat label="WAL held" value={bytes(pipeline.retained_wal_bytes)} detail={`by the slot ${pipeline.slot}`} />
         )}
         <Stat
-          label={kind === "query" ? "Processed" : "Delivered"}
+          label={kind === "query" || kind === "alert" ? "Processed" : "Delivered"}
           value={totals ? number(totals.delivered) : "Unknown"}
           detail={totals && `${number(totals.failed)} failed, ${number(totals.filtered)} filtered`}
         />
       </div>
-      {!isSource && <LagCharts {...lag} />}
-      <Failures pipeline={pipeline} />
+      {kind === "alert" && <Firing pipeline={pipeline} />}
       <Panel title="Settings">
+        {typeof pipeline.spec?.sql === "string" && (
+          <pre class="payload sql" tabIndex={0} role="group" aria-label="SQL">
+            <Highlighted sql={visible(pipeline.spec.sql, "\n\t")} />
+          </pre>
+        )}
         <Facts
           rows={{
             Kind: kind,
             Source: !isSource && <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
             "Output stream": typeof output === "string" && <a href={links.records(output)}>{output}</a>,
             "Error stream": <a href={links.records(pipeline.error_stream)}>{pipeline.error_stream}</a>,
-            Results: pipeline.results !== undefined && counted(pipeline.results, "row"),
+            Results:
+              pipeline.results !== undefined && counted(pipeline.results, kind === "alert" ? "transition" : "row"),
             Snapshot: !!pipeline.snapshots_left && `${counted(pipeline.snapshots_left, "table")} left`,
             Complete: pipeline.complete === true && "All results are written.",
             Watermark: typeof pipeline.watermark_ms === "number" && dateTime(Math.max(0, pipeline.watermark_ms)),
@@ -100,6 +107,8 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
           }}
         />
       </Panel>
+      {!isSource && !pipeline.complete && <LagCharts {...lag} />}
+      <Failures pipeline={pipeline} />
     </>
   );
 }

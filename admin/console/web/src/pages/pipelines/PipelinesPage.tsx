@@ -1,4 +1,4 @@
-// Deliveries, triggers, queries and channels: all of them, or those of one stream.
+// Deliveries, triggers, queries, alerts and channels: all of them, or those of one stream.
 
 import { useState } from "preact/hooks";
 import type { Pipeline, Stream } from "../../api";
@@ -10,6 +10,7 @@ import { Empty, Loaded } from "../../ui/Loaded";
 import { Badge, Notice, Page, type Tone } from "../../ui/Page";
 import { FilterBox, matchesFilter, Table } from "../../ui/Table";
 import { LAG_COLUMNS, LagCells } from "../consumers/lag";
+import { FiringBadge } from "./Alerts";
 import { EditDialog } from "./EditDialog";
 
 const STATES: Record<Pipeline["state"], [Tone, string]> = {
@@ -23,8 +24,14 @@ const STATES: Record<Pipeline["state"], [Tone, string]> = {
   hidden: ["neutral", "Hidden from you"],
 };
 
-export function PipelineState({ state }: { state: Pipeline["state"] }) {
-  return <Badge tone={STATES[state][0]}>{STATES[state][1]}</Badge>;
+export function PipelineState({ pipeline }: { pipeline: Pipeline }) {
+  if (pipeline.complete) return <Badge tone="neutral">Complete</Badge>;
+  const [tone, label] = STATES[pipeline.state];
+  return (
+    <>
+      <Badge tone={tone}>{label}</Badge> <FiringBadge pipeline={pipeline} />
+    </>
+  );
 }
 
 export function PipelinesPage() {
@@ -60,6 +67,7 @@ function CreateButtons({ stream }: { stream?: string }) {
     <>
       <button onClick={() => setKind("delivery")}>Create delivery</button>
       <button onClick={() => setKind("query")}>Create query</button>
+      <button onClick={() => setKind("trigger")}>Create trigger</button>
       {kind && <EditDialog kind={kind} stream={stream} onClose={() => setKind(undefined)} />}
     </>
   );
@@ -99,25 +107,33 @@ function PipelineTable({ pipelines, at }: { pipelines: Pipeline[]; at: number })
         label="Pipelines"
         columns={["Pipeline", "Kind", "Stream", "State", ...LAG_COLUMNS, "#Failed", "Last error"]}
       >
-        {pipelines.map(({ kind, name, stream, state, lag, totals, reason }) => (
-          <tr key={`${kind} ${name}`}>
-            <td>
-              <a href={links.pipeline(kind, name)}>{name}</a>
-            </td>
-            <td>{kind}</td>
-            <td>{stream && <a href={links.stream(stream)}>{stream}</a>}</td>
-            <td>
-              <PipelineState state={state} />
-            </td>
-            <LagCells name={[kind, name]} at={at} lag={lag ?? undefined} />
-            <td class={totals?.failed ? "number warn" : "number"}>{totals ? number(totals.failed) : "–"}</td>
-            <td class="wraps">
-              {reason ? visible(reason) : <LastFailure {...{ kind, name, failed: totals?.failed ?? 0 }} />}
-            </td>
-          </tr>
+        {pipelines.map((pipeline) => (
+          <PipelineRow key={`${pipeline.kind} ${pipeline.name}`} pipeline={pipeline} at={at} />
         ))}
       </Table>
     </div>
+  );
+}
+
+function PipelineRow({ pipeline, at }: { pipeline: Pipeline; at: number }) {
+  const { kind, name, stream, lag, totals, reason } = pipeline;
+  return (
+    <tr>
+      <td>
+        <a href={links.pipeline(kind, name)}>{name}</a>
+        {pipeline.alert && <div class="muted clipped">{visible(pipeline.alert.condition)}</div>}
+      </td>
+      <td>{kind}</td>
+      <td>{stream && <a href={links.stream(stream)}>{stream}</a>}</td>
+      <td>
+        <PipelineState pipeline={pipeline} />
+      </td>
+      <LagCells name={[kind, name]} at={at} lag={lag ?? undefined} />
+      <td class={totals?.failed ? "number warn" : "number"}>{totals ? number(totals.failed) : "–"}</td>
+      <td class="wraps">
+        {reason ? visible(reason) : <LastFailure {...{ kind, name, failed: totals?.failed ?? 0 }} />}
+      </td>
+    </tr>
   );
 }
 

@@ -1,4 +1,4 @@
-// The common settings of deliveries and queries, by the names of their flags, and a spec's settings in words.
+// The common settings of deliveries, triggers and queries, by the names of their flags, and a spec's settings in words.
 
 import type { Pipeline } from "../../api";
 import { bytes, dateTime, duration, visible } from "../../format";
@@ -61,6 +61,24 @@ export const SETTINGS: Record<string, Setting[] | undefined> = {
     { flag: "schema", label: "Types", placeholder: "declared or inferred" },
     VERSION,
   ],
+  trigger: [
+    { flag: "stream", label: "Source stream", kind: "stream", required: true },
+    { flag: "from", label: "Start at", options: { latest: "Now", "trim-horizon": "Oldest" } },
+    {
+      flag: "function",
+      label: "Function",
+      placeholder: "notify",
+      applies: ({ webhook }) => !webhook,
+    },
+    { flag: "webhook", label: "Webhook", placeholder: "https://", applies: (values) => !values.function },
+    { flag: "token", label: "Bearer token", kind: "secret", applies: ({ webhook }) => Boolean(webhook) },
+    {
+      flag: "filter",
+      label: "Filter pattern",
+      kind: "code",
+      placeholder: 'none, or {"temp": [{"numeric": [">", 30]}]}',
+    },
+  ],
   delivery: [
     ...SOURCE,
     { flag: "to", label: "Destination", required: true, placeholder: "file://, s3://, postgres://, https://" },
@@ -88,6 +106,9 @@ export const SETTINGS: Record<string, Setting[] | undefined> = {
     { flag: "jq", label: "jq program", kind: "code", placeholder: "none, or select(.temp > 30)" },
   ],
 };
+
+/** The console previews and edits these. It only creates triggers. */
+export const isEditable = (kind: string): boolean => kind === "delivery" || kind === "query";
 
 /** A spec's values that are set, by their paths. */
 function flatten(value: unknown, path = ""): [string, unknown][] {
@@ -136,10 +157,10 @@ export function valuesOf({ spec }: Pipeline): Values {
 const LABELS: Values = {
   start: "From",
   end: "Until",
-  sql: "SQL",
   jq: "jq program",
   interval: "Writes every",
   "declared version": "Schema version",
+  by: "Key fields",
   "window hop": "Window every",
   "window late": "Waits for late records",
   "window idle": "Waits for a silent shard",
@@ -148,7 +169,7 @@ const LABELS: Values = {
 /** The same for reading, without what the page shows elsewhere. */
 export function described({ spec }: Pipeline): [string, string][] {
   const isShown = ([path]: [string, unknown]) =>
-    !/^(stream$|output_stream$|replay_|annotations|resolutions)|declaration$/.test(path);
+    !/^(stream$|sql$|when$|output_stream$|replay_|annotations|resolutions)|declaration$/.test(path);
   return flatten(spec)
     .filter(isShown)
     .map((entry) => {

@@ -1,12 +1,14 @@
 // Records with a column for each field. A click on a field's name charts it.
 
 import { useMemo, useRef, useState } from "preact/hooks";
-import type { RecordField, Row, SavedChart } from "../../api";
+import type { Columns, RecordField, Row, SavedChart } from "../../api";
 import { counted, timestamp, visible } from "../../format";
 import { preview } from "../../payload";
+import { ON_CHANGE, usePoll } from "../../poll";
 import { param, withParams } from "../../router";
+import { quoted } from "../../syntax";
 import { ChartDialog } from "../dashboards/ChartDialog";
-import { DEFAULT_RANGE_S } from "../dashboards/live";
+import { dashboardOf, DEFAULT_RANGE_S } from "../dashboards/live";
 
 const COLUMNS_MAX = 32;
 const RANGES_S = [DEFAULT_RANGE_S, 3_600, 86_400, 604_800, 31_536_000];
@@ -14,19 +16,14 @@ const RANGES_S = [DEFAULT_RANGE_S, 3_600, 86_400, 604_800, 31_536_000];
 const KEYS_MAX = 12;
 
 const idOf = ({ path }: RecordField): string => JSON.stringify(path);
-const quote = (name: string): string => `"${name.replaceAll('"', '""')}"`;
 
 export function FieldTable({ rows }: { rows: Row[] }) {
-  const [charted, setCharted] = useState<{ chart: SavedChart; rangeS?: number }>();
+  const [charted, setCharted] = useState<{ field: RecordField; rows: Row[] }>();
   // Columns stay where they are while a tail runs.
   const known = useRef(new Map<string, RecordField>()).current;
   for (const field of rows.flatMap(({ fields }) => fields)) {
     if (known.has(idOf(field)) ? field.is_number : known.size < COLUMNS_MAX) known.set(idOf(field), field);
   }
-  const open = (field: RecordField) => {
-    const ageS = (Date.now() - Math.min(...rows.map((row) => row.arrival_ms))) / 1000;
-    setCharted({ chart: chartFor(field, rows), rangeS: RANGES_S.find((range) => range > ageS) });
-  };
   const ids = [...known.keys()].join("\n");
   return (
     <>
@@ -37,7 +34,7 @@ export function FieldTable({ rows }: { rows: Row[] }) {
               <th>Arrived (UTC)</th>
               {[...known].map(([id, field]) => (
                 <th key={id} class={field.is_number ? "number" : ""}>
-                  <button class="link" title="Chart this field" onClick={() => open(field)}>
+                  <button class="link" title="Chart this field" onClick={() => setCharted({ field, rows })}>
                     {visible(field.path.join(".")) || "(no name)"}
                   </button>
                 </th>
@@ -53,7 +50,7 @@ export function FieldTable({ rows }: { rows: Row[] }) {
         </table>
       </div>
       {known.size === COLUMNS_MAX && <p class="muted">These are the first {COLUMNS_MAX} fields.</p>}
-      {charted && <ChartDialog {...charted} onClose={() => setCharted(undefined)} />}
+      {charted && <FieldChart {...charted} onClose={() => setCharted(undefined)} />}
     </>
   );
 }
@@ -85,15 +82,35 @@ function FieldRow({ row, ids }: { row: Row; ids: string }) {
   }, [row, ids]);
 }
 
-function chartFor({ path, is_number }: RecordField, rows: Row[]): SavedChart {
-  const [title, column, stream] = [path.join("."), path.map(quote).join("."), quote(param("stream"))];
-  if (!is_number)
+function FieldChart({ field, rows, onClose }: { field: RecordField; rows: Row[]; onClose: () => void }) {
+  const { data, problem } = usePoll("stream/columns", { stream: param("stream") }, ON_CHANGE);
+  if (!data && !problem) return null;
+  const ageS = (Date.now() - Math.min(...rows.map((row) => row.arrival_ms))) / 1000;
+  const shown = dashboardOf(
+    [],
+    RANGES_S.find((range) => range > ageS),
+  );
+  return <ChartDialog chart={chartFor(field, rows, data)} {...{ shown, onClose }} />;
+}
+
+function chartFor({ path, is_number }: RecordField, rows: Row[], known?: Columns): SavedChart {
+  const title = path.join(".");
+  const column = path.map(quoted).join(".");
+  const stream = quoted(param("stream"));
+  if (!is_number) {
     return {
       title,
       kind: "bar",
       sql: `SELECT ${column}, count(*) AS records\nFROM ${stream}\nGROUP BY 1 ORDER BY 2 DESC, 1`,
     };
+  }
+  // The records' own time, because an import arrives all at once.
+  const time = known?.columns.find(([name, type]) => name !== title && /^(timestamp|date)/.test(type));
   const keys = new Set(rows.map(({ key }) => key)).size;
   const series = keys > 1 && keys <= Math.min(KEYS_MAX, rows.length / 2) ? "_key, " : "";
-  return { title, kind: "line", sql: `SELECT _arrival, ${series}${column}\nFROM ${stream}` };
+  return {
+    title,
+    kind: "line",
+    sql: `SELECT ${time ? quoted(time[0]) : "_arrival"}, ${series}${column}\nFROM ${stream}`,
+  };
 }

@@ -48,12 +48,16 @@ export function Remembered({ onQuery }: { onQuery: (query: string) => void }) {
   );
 }
 
-export function ColumnLists({ query }: { query: string }) {
+export function namedStreams(query: string, streams: string[]): string[] {
   const words = new Set(query.split(/[^\w./-]+/));
-  const named = (usePoll("streams", {}, ON_CHANGE).data ?? []).filter(({ name }) => words.has(name));
+  return streams.filter((name) => words.has(name)).slice(0, STREAMS_MAX);
+}
+
+export function ColumnLists({ query }: { query: string }) {
+  const streams = (usePoll("streams", {}, ON_CHANGE).data ?? []).map(({ name }) => name);
   return (
     <>
-      {named.slice(0, STREAMS_MAX).map(({ name }) => (
+      {namedStreams(query, streams).map((name) => (
         <Columns key={name} stream={name} />
       ))}
     </>

@@ -10,6 +10,7 @@ import { Notice, Panel } from "../../ui/Page";
 import { paged } from "../../ui/Table";
 import { chartOf } from "./chart";
 import { ResultChart } from "./ResultChart";
+import { breach, withUnit, type Marks } from "./values";
 
 const PAGE_ROWS = 100;
 
@@ -63,7 +64,7 @@ export function Warnings({ streams }: Pick<SqlResult, "streams">) {
   );
 }
 
-export function ResultTable({ columns, rows }: Pick<SqlResult, "columns" | "rows">) {
+export function ResultTable({ columns, rows, marks = {} }: Pick<SqlResult, "columns" | "rows"> & { marks?: Marks }) {
   const align = (index: number) => (columns[index]?.is_number ? "number" : "");
   return (
     <div class="table" role="group" aria-label="Rows" tabIndex={0}>
@@ -82,7 +83,7 @@ export function ResultTable({ columns, rows }: Pick<SqlResult, "columns" | "rows
             <tr key={position}>
               {row.map((cell, index) => (
                 <td key={index} class={align(index)}>
-                  {cell === null ? <i class="muted">NULL</i> : visible(cell)}
+                  <Cell text={cell} marks={columns[index]?.is_value ? marks : {}} />
                 </td>
               ))}
             </tr>
@@ -90,6 +91,19 @@ export function ResultTable({ columns, rows }: Pick<SqlResult, "columns" | "rows
         </tbody>
       </table>
     </div>
+  );
+}
+
+function Cell({ text, marks }: { text: string | null; marks: Marks }) {
+  if (text === null) return <i class="muted">NULL</i>;
+  const label = withUnit(visible(text), marks);
+  const beyond = breach(text, marks);
+  return beyond ? (
+    <b class="bad" title={beyond}>
+      {label}
+    </b>
+  ) : (
+    <>{label}</>
   );
 }
 

@@ -11,8 +11,10 @@ import { Field } from "../../ui/Dialog";
 import { Empty } from "../../ui/Loaded";
 import { Page } from "../../ui/Page";
 import { ChartDialog } from "../dashboards/ChartDialog";
+import { dashboardOf } from "../dashboards/live";
 import { ColumnLists, remember, Remembered } from "./Aids";
 import { Refusal, Result } from "./Result";
+import { SqlEditor } from "./SqlEditor";
 
 interface Form {
   query: string;
@@ -50,18 +52,13 @@ export function SqlPage() {
   return (
     <Page title="SQL">
       <form class="panel search" onSubmit={submit}>
-        <label class="field query">
-          Query
-          <textarea
-            required
-            rows={5}
-            spellcheck={false}
-            placeholder="SELECT device, avg(temp) FROM sensors GROUP BY 1"
-            value={form.query}
-            onInput={(event) => bind("query")(event.currentTarget.value)}
-            onKeyDown={(event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && submit(event)}
-          />
-        </label>
+        <SqlEditor
+          label="Query"
+          placeholder="SELECT device, avg(temp) FROM sensors GROUP BY 1"
+          value={form.query}
+          onValue={bind("query")}
+          onRun={submit}
+        />
         <Field
           label="Since"
           placeholder="the oldest record"
@@ -95,7 +92,9 @@ export function SqlPage() {
           }
         />
       )}
-      {live && <ChartDialog {...live} onClose={() => setLive(undefined)} />}
+      {live && (
+        <ChartDialog chart={live.chart} shown={dashboardOf([], live.rangeS)} onClose={() => setLive(undefined)} />
+      )}
       {run && !isRunning && <Command line={braid("sql", [run.form.query], range(run.form))} />}
     </Page>
   );

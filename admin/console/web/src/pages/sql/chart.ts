@@ -2,6 +2,7 @@
 
 import type { SqlRows } from "../../api";
 import { number } from "../../format";
+import { gapsOf, silenceMax } from "./timeline";
 
 export interface Series {
   name: string;
@@ -9,11 +10,23 @@ export interface Series {
   values: (number | null)[];
   /** The same as DuckDB prints them. A number can't hold every 64-bit integer. */
   texts: Cell[];
+  /** For a line over time: the longest silence that it bridges, and the pairs of points with a longer one. */
+  silenceMax?: number;
+  gaps?: [number, number][];
 }
 
-export type Chart = { title: string; series: Series[]; note: string } & (
-  { kind: "bars"; labels: string[] } | { kind: "lines"; isTime: boolean; points: number[] }
-);
+interface Drawn {
+  title: string;
+  series: Series[];
+  note: string;
+}
+
+export type BarChart = Drawn & { kind: "bars"; labels: string[] };
+export type LineChart = Drawn & { kind: "lines"; isTime: boolean; isInstant: boolean; points: number[] };
+export type Chart = BarChart | LineChart;
+
+/** The only type of time that a zone changes. */
+export const INSTANT = "TIMESTAMP WITH TIME ZONE";
 
 /** Classes of the stylesheet. There are at most this many series. */
 export const COLORS = [
@@ -35,10 +48,18 @@ const BARS_MAX = 30;
 type Row = SqlRows["rows"][number];
 type Cell = Row[number] | undefined;
 
-/** By default, lines over times or numbers, and bars over anything else. Undefined if the rows don't make such a chart. */
-export function chartOf({ columns, rows, has_more, whole }: SqlRows, wanted?: "line" | "bar"): Chart | undefined {
+/**
+ * By default, lines over times or numbers, and bars over anything else. Undefined if the rows don't make such a chart.
+ * `gapS` overrides the silence that a line bridges.
+ */
+export function chartOf(
+  { columns, rows, has_more, whole }: SqlRows,
+  wanted?: "line" | "bar",
+  gapS?: number,
+): Chart | undefined {
   const [axis, ...others] = columns.map((column, index) => ({ ...column, index }));
-  const [numbers, groups] = [others.filter(({ is_number }) => is_number), others.filter(({ is_number }) => !is_number)];
+  const numbers = others.filter(({ is_value }) => is_value);
+  const groups = others.filter(({ is_value }) => !is_value);
   if (!axis || !numbers[0] || rows.length === 0) return undefined;
   const isTime = /^(DATE|TIMESTAMP[\w ]*)$/.test(axis.sql_type);
   const title = `${numbers.map(({ name }) => name).join(", ")} by ${axis.name}`;
@@ -53,7 +74,7 @@ export function chartOf({ columns, rows, has_more, whole }: SqlRows, wanted?: "l
   if (whole && whole.series > COLORS.length) limit.push(`${COLORS.length} of ${number(whole.series)} groups`);
   if (whole && whole.rows > rows.length) limit.push(`the highs and lows of ${number(whole.rows)} rows`);
 
-  if (wanted === "bar" || (!isTime && !axis.is_number)) {
+  if (wanted === "bar" || (!isTime && !(wanted === "line" ? axis.is_number : axis.is_value))) {
     const table = wanted !== "line" && tabulate(rows, (row) => row[0] ?? "NULL", cells);
     if (!table) return undefined;
     const labels = table.places.slice(0, BARS_MAX);
@@ -74,7 +95,15 @@ export function chartOf({ columns, rows, has_more, whole }: SqlRows, wanted?: "l
   if (!table || placed.length === 0) return undefined;
   const points = table.places.sort((left, right) => left - right);
   const cut = placed.length < rows.length ? [`the rows with a finite ${axis.name}`] : [];
-  return { kind: "lines", title, isTime, points, ...table.select(points, [...limit, ...cut]) };
+  const { series, note } = table.select(points, [...limit, ...cut]);
+  const lines = isTime ? series.map((line) => withGaps(line, points, whole?.span ?? 0, gapS)) : series;
+  return { kind: "lines", title, isTime, isInstant: axis.sql_type === INSTANT, points, series: lines, note };
+}
+
+function withGaps(series: Series, points: number[], span: number, gapS?: number): Series {
+  const times = points.filter((_, index) => series.values[index] !== null);
+  const silence = silenceMax(times, span, gapS);
+  return { ...series, silenceMax: silence, gaps: gapsOf(points, series.values, silence) };
 }
 
 function tabulate<Place>(rows: Row[], placeOf: (row: Row) => Place, cells: (row: Row) => (readonly [string, Cell])[]) {
@@ -107,7 +136,7 @@ function finite(text: string | null | undefined): number | null {
 }
 
 /** DuckDB prints `2026-01-31` or `2026-01-31 12:00:00.5+00`. Its time zone is UTC. */
-function seconds(text: string | null | undefined): number | null {
+export function seconds(text: string | null | undefined): number | null {
   const [, date, time = "00:00"] = /^(\d{4}-\d\d-\d\d)(?: ([\d:.]+)(?:\+00)?)?$/.exec(text ?? "") ?? [];
   return date ? Date.parse(`${date}T${time}Z`) / 1000 : null;
 }
