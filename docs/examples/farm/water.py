@@ -1,4 +1,4 @@
-"""A Lambda handler: turns on the sprinkler of each dry bed, through its shadow."""
+"""A Lambda handler: runs a bed's sprinkler while its alert fires, through the sprinkler's shadow."""
 
 import base64
 import json
@@ -20,6 +20,6 @@ iot = boto3.client(
 def handler(event: dict[str, Any], context: object) -> None:
     """A trigger may repeat an event. Asking for the same state twice does no harm."""
     for record in event["Records"]:
-        window = json.loads(base64.b64decode(record["kinesis"]["data"]))
-        command = {"state": {"desired": {"on": True}}}
-        iot.update_thing_shadow(thingName=f"{window['bed']}-sprinkler", payload=json.dumps(command))
+        transition = json.loads(base64.b64decode(record["kinesis"]["data"]))
+        command = {"state": {"desired": {"on": transition["state"] == "firing"}}}
+        iot.update_thing_shadow(thingName=f"{transition['key']['bed']}-sprinkler", payload=json.dumps(command))

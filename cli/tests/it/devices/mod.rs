@@ -123,8 +123,10 @@ fn the_farm_waters_only_its_dry_bed_with_mqtt_python_and_duckdb() {
     let output = farm.output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{printed}");
-    let (north, south) = printed.split_once("south-sprinkler (active)").expect(&printed);
-    assert!(north.contains(r#""reported":{"on":true}"#) && !south.contains("Shadow"), "{printed}");
-    assert!(south.ends_with("The job model-7 is completed: 1 succeeded.\n"), "{printed}");
-    assert!(south.contains("bed,moisture\nnorth,12.0\nsouth,40.0\n"), "{printed}");
+    assert!(printed.contains("The dashboard is at http://127.0.0.1:20779/dashboard?name=farm\n"), "{printed}");
+    assert!(printed.contains("The north sprinkler is on.\nThe north sprinkler is off.\n"), "{printed}");
+    assert!(!printed.contains("The south sprinkler"), "{printed}");
+    assert!(printed.contains("bed,state\nnorth,firing\nnorth,resolved\n"), "{printed}");
+    assert!(printed.contains("bed,was_dry\nnorth,true\nsouth,false\n"), "{printed}");
+    assert!(printed.ends_with("The job model-7 is completed: 1 succeeded.\n"), "{printed}");
 }
