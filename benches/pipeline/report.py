@@ -1,4 +1,4 @@
-"""Measures sources, deliveries, triggers and queries against their targets, on Linux. Needs about 10 GB in TMPDIR.
+"""Measures sources, deliveries, triggers, queries and alerts against their targets, on Linux. Needs about 10 GB in TMPDIR.
 
 Exits with 1 if a target is missed, a record is lost, or files repeat one.
 """
@@ -11,6 +11,7 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
+import alerts
 import copies
 import measurements
 import queries
@@ -19,7 +20,7 @@ import tables
 from dev_cluster import dev_cluster
 from measurements import Result
 
-PARTS = measurements.PARTS | queries.PARTS | sources.PARTS | copies.PARTS | tables.PARTS
+PARTS = measurements.PARTS | queries.PARTS | alerts.PARTS | sources.PARTS | copies.PARTS | tables.PARTS
 
 
 def main() -> int:

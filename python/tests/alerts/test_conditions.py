@@ -1,0 +1,100 @@
+"""What a condition may say, and what an alert remembers."""
+
+import subprocess
+import time
+
+from cluster import BOUND_S, Cluster, wait_for
+from manual import ROOT
+from pipelines import put
+from receivers import transitions, webhook
+
+
+def states(rows):
+    return [(row["state"], *row["key"].values()) for row in rows]
+
+
+def test_a_condition_that_cannot_work_is_refused(cli, refused, stream):
+    put(stream, [{"device": "a", "temp": 20}])
+    for flags, cause in [
+        (["--when=temp + 1"], "true or false"),
+        (["--when=temp >"], "syntax error"),
+        (["--when=avg(temp) > 30"], "needs a window"),
+        (["--when=temp > 30", "--window=1m"], "GROUP BY"),
+        (["--when=random() > 0.5"], "random"),
+        (["--silent=1m", "--for=1m"], "--for: does not apply"),
+        (["--when=true", "--to=mailto:a@example.com", "--template=x"], "--template: applies only"),
+        ([], "--when: give a condition"),
+    ]:
+        message = refused("alert", "create", "bad", "--stream", stream.name, "--by=device", *flags)
+        assert cause in message and "(line " not in message, message
+    assert cli("alert", "list", "--stream", stream.name) == [[]]
+
+
+def test_an_outage_of_the_whole_stream_fires(client, cli, stream, replace_worker):
+    replace_worker()
+    cli("alert", "create", "quiet", "--stream", stream.name, "--silent=2s")
+    cli("alert", "create", "few", "--stream", stream.name, "--window=1s", "--where=is_paid", "--when=count(*) < 1")
+    assert [row["value"] for row in transitions(client, stream, "few", 1)] == [0]
+    assert states(transitions(client, stream, "quiet", 1)) == [("firing",)]
+    put(stream, [{"is_paid": True}])
+    for name in "quiet", "few":
+        assert states(transitions(client, stream, name, 3)) == [("firing",), ("resolved",), ("firing",)]
+        cli("alert", "delete", name, "--yes")
+
+
+def test_a_key_fires_beyond_its_records_and_an_update_keeps_it(client, cli, stream, replace_worker):
+    def described():
+        return cli("alert", "describe", "hot")[0]
+
+    replace_worker()
+    cli("alert", "create", "hot", "--stream", stream.name, "--by=device", "--when=temp > 30")
+    put(stream, [{"device": "a", "temp": 50}, {"device": "b", "temp": 35}])
+    transitions(client, stream, "hot", 2)
+    # By then it has written a snapshot, and a successor reads neither record again.
+    later_ms = time.time() * 1000 + 75_000
+    wait_for("a snapshot", lambda: (described().get("watermark_ms") or 0) > later_ms, bound_s=150)
+    assert client.stream(described()["error_stream"]).to_arrow().num_rows == 1
+    assert cli("alert", "errors", "hot") == []
+    replace_worker()
+    cli("alert", "update", "hot", "--when=temp > 40", "--no-wait")
+    wait_for("the update", lambda: [worker["version"] for worker in described()["workers"]] == [2])
+    put(stream, [{"device": "a", "temp": 50}, {"device": "b", "temp": 35}])
+    assert states(transitions(client, stream, "hot", 3)) == [("firing", "a"), ("firing", "b"), ("resolved", "b")]
+
+    # A namesake has its own keys.
+    cli("alert", "delete", "hot", "--yes")
+    cli("alert", "create", "hot", "--stream", stream.name, "--by=device", "--when=temp > 99")
+    assert cli("alert", "list", "--stream", stream.name)[0][0]["firing"] == []
+    cli("alert", "delete", "hot", "--yes")
+
+
+def test_a_silent_key_is_forgotten_and_known_from_earlier_records(client, cli, stream, replace_worker):
+    put(stream, [{"device": "a"}, {"other": 1}])
+    replace_worker()
+    cli("alert", "create", "dead", "--stream", stream.name, "--by=device", "--silent=1s", "--forget=10s")
+    fired, forgotten = transitions(client, stream, "dead", 2)
+    assert states([fired, forgotten]) == [("firing", "a"), ("resolved", "a")]
+    assert forgotten["cause"] == {"type": "forgotten"}
+    cli("alert", "delete", "dead", "--yes")
+
+
+def test_a_worker_needs_no_rights_but_to_run_resources(tmp_path):
+    def run(*arguments):
+        flags = [f"--ca={cluster.credentials['ca']}", f"--key-file={cluster.credentials['key_file']}"]
+        return subprocess.check_output(cluster.command(*arguments, *flags), text=True, timeout=BOUND_S)
+
+    with Cluster(tmp_path, nodes=1, secured=True) as cluster, cluster.client() as client, webhook() as hook:
+        stream = client.stream("sensors")
+        stream.create(1)
+        run("access", "user", "set", "worker", "--policy", ROOT / "packaging/worker-policy.json")
+        (tmp_path / "worker.key").touch(0o600)
+        (tmp_path / "worker.key").write_text(run("access", "key", "create", "worker"))
+        run("alert", "create", "hot", "--stream=sensors", "--when=temp > 30", "--to", hook.url, "--no-wait")
+        flags = [f"--ca={cluster.credentials['ca']}", f"--key-file={tmp_path}/worker.key"]
+        with subprocess.Popen(cluster.command("worker", "--dev", *flags), cwd=tmp_path) as worker:
+            try:
+                put(stream, [{"temp": 35}])
+                wait_for("the notification", lambda: hook.requests)
+            finally:
+                worker.kill()
+        assert states(transitions(client, stream, "hot")) == [("firing",)]
