@@ -115,7 +115,9 @@ def mail_server(directory, tls):
         return AuthResult(success=(login.login, login.password) == (b"braid", b"sesame"), handled=False)
 
     inbox = Inbox()
-    server = Controller(inbox, "127.0.0.1", free_port(), authenticator=authenticate, auth_required=True, **security[tls])
+    server = Controller(
+        inbox, "127.0.0.1", free_port(), authenticator=authenticate, auth_required=True, **security[tls]
+    )
     server.start()
     try:
         yield server.port, inbox.mails

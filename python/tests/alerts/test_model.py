@@ -102,7 +102,8 @@ def test_transitions_are_written_once_and_notified_at_least_once(client, cli, ne
         for name, flags in ALERTS.items():
             # A busy machine may take seconds to commit a record.
             cli("alert", "create", name, "--stream", stream.name, "--by=device", "--late=5s", "--to", hook.url, *flags)
-        wait_for("a whole window", lambda ready_ms=time.time() * 1000: is_past("rare", ready_ms - 5_000 + WINDOW_MS))
+        created_ms = time.time() * 1000
+        wait_for("a whole window", lambda: is_past("rare", created_ms - 5_000 + WINDOW_MS))
         send_readings(stream, random.Random(98), fault)
         cli("alert", "resume", "dead", "--no-wait")
 
