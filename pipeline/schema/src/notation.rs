@@ -41,12 +41,11 @@ pub(crate) fn is_grouped(text: &str, is_separator: impl Fn(char) -> bool) -> boo
     starts_well && rest.split(is_separator).all(|group| group.len() == 3 && has_digits(group))
 }
 
-/// Whether a column of numbers would take the text, but lose something of it: `02134`, `+49`, `2.10` or `12e3`.
+/// Whether a column of numbers would take the text, but lose something of it: `02134`, `+49` or `12e3`.
 pub(crate) fn is_code(text: &str) -> bool {
     let text = text.trim();
     let has_bare_point = text.trim_start_matches('-').starts_with('.') || text.ends_with('.');
-    let is_altered = !is_number(&text.to_ascii_lowercase()) || is_padded(text);
-    is_altered && !has_bare_point && Decimal::parse(text).is_some()
+    !is_number(&text.to_ascii_lowercase()) && !has_bare_point && Decimal::parse(text).is_some()
 }
 
 /// Whether a bigint or a double holds the text's value. `12e3` may be a part's number. The text is in lowercase.
@@ -59,7 +58,7 @@ pub(crate) fn is_number(text: &str) -> bool {
 }
 
 /// Whether a double would drop a zero at the end. It keeps that of `2.0`.
-fn is_padded(number: &str) -> bool {
+pub(crate) fn is_padded(number: &str) -> bool {
     scale(number).is_some_and(|digits| digits > 1) && number.ends_with('0')
 }
 

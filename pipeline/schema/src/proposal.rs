@@ -1,6 +1,8 @@
 //! Proposes a declaration for sample records, by the policy *scan*.
 //!
-//! Invariant: the proposed type keeps a code such as `02134` or `2.10` as it is written.
+//! Invariant: the proposed type keeps a code such as `02134`, or `2.10` among versions, as it is written.
+
+use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
 
@@ -10,8 +12,8 @@ use crate::{
     COLUMNS_MAX, Declaration, Decoder, Envelope, Field, Format, Scalar, Schema, Target, Type, check_name, json,
 };
 
-/// DuckDB computes with decimals of up to 18 digits in 64 bits.
-const DECIMAL_PRECISION: u8 = 18;
+/// For amounts of money. DuckDB computes with decimals of up to 18 digits in 64 bits.
+const CENTS: Scalar = Scalar::Decimal { precision: 18, scale: 2 };
 
 /// The types of the fields of some rows.
 #[derive(Default)]
@@ -28,20 +30,14 @@ struct Column {
     shape: Shape,
     /// The number of values of each [`Kind`].
     counts: [u64; 5],
-    /// The first text that a column of numbers would alter.
+    /// The first text that a column of numbers would alter, or take for another one.
     code: Option<String>,
-    /// Of the texts that spell numbers.
-    scale: Scale,
-}
-
-/// The number of digits after the point.
-#[derive(Copy, Clone, PartialEq, Eq, Default)]
-enum Scale {
-    #[default]
-    Unseen,
-    /// A decimal of this scale prints every value as it is written.
-    Fixed(u8),
-    Mixed,
+    /// The first number whose last zero a double would drop.
+    padded: Option<String>,
+    /// For the bits of each number with a fraction, the number of digits after its point.
+    scales: BTreeMap<u64, usize>,
+    /// Some number is neither like a version nor like an amount: it has no point, or many digits.
+    has_other_numbers: bool,
 }
 
 impl Proposal {
@@ -78,7 +74,7 @@ impl Proposal {
                 Some(text) if are_texts => self.observe_text(&name, &text),
                 Some(text) => {
                     self.observe_value(&name, value);
-                    self.observe_code(&name, &text, &text);
+                    self.observe_spelling(&name, &text, &text);
                 }
                 None => self.observe_value(&name, value),
             }
@@ -97,9 +93,14 @@ impl Proposal {
         schema
     }
 
-    /// The field's first text that a column of numbers would take but alter, such as `02134` or `2.10`.
+    /// The field's first text that a column of numbers would take but alter: `02134`, or `2.10` beside `2.1`.
     pub fn code(&self, name: &str) -> Option<&str> {
         self.fields.get(name)?.code.as_deref()
+    }
+
+    /// The field's first number whose last zero a double would drop, such as `12.50`.
+    pub fn padded(&self, name: &str) -> Option<&str> {
+        self.fields.get(name)?.padded.as_deref()
     }
 
     fn observe_text(&mut self, name: &str, text: &str) {
@@ -112,15 +113,10 @@ impl Proposal {
         match plain.as_deref() {
             Some("") => self.observe_value(name, "null"),
             Some(word @ ("true" | "false")) => self.observe_value(name, word),
-            Some(number) if notation::is_number(number) => {
-                self.observe_value(name, number);
-                if let Some(column) = self.fields.get_mut(name) {
-                    column.scale = column.scale.with(number);
-                }
-            }
+            Some(number) if notation::is_number(number) => self.observe_value(name, number),
             _ => self.observe_value(name, &serde_json::Value::from(text).to_string()),
         }
-        self.observe_code(name, text, plain.as_deref().unwrap_or_default());
+        self.observe_spelling(name, text, plain.as_deref().unwrap_or_default());
     }
 
     fn observe_value(&mut self, name: &str, value: &str) {
@@ -132,13 +128,9 @@ impl Proposal {
         }
     }
 
-    /// `plain` is the text with a decimal point.
-    fn observe_code(&mut self, name: &str, text: &str, plain: &str) {
-        if let Some(column) = self.fields.get_mut(name)
-            && column.code.is_none()
-            && notation::is_code(plain)
-        {
-            column.code = Some(text.trim().into());
+    fn observe_spelling(&mut self, name: &str, text: &str, plain: &str) {
+        if let Some(column) = self.fields.get_mut(name) {
+            column.observe_spelling(text, plain);
         }
     }
 }
@@ -153,25 +145,31 @@ impl Column {
         if is_mixed && count(Kind::List) + count(Kind::Object) > 0 {
             return Type::Scalar(Scalar::Json);
         }
-        match (&self.code, self.scale) {
-            // Amounts such as 12.50 and 9.99. Among 2.1 and 2.10, the zero may tell two versions apart.
-            (Some(_), Scale::Fixed(scale)) if count(Kind::Text) == 0 => {
-                Type::Scalar(Scalar::Decimal { precision: DECIMAL_PRECISION, scale })
-            }
-            (Some(_), _) => Type::Scalar(Scalar::String),
-            (None, _) => self.shape.column_type(self.counts).map_or(Type::Scalar(Scalar::Json), |(found, _)| found),
+        if self.code.is_some() {
+            return Type::Scalar(Scalar::String);
         }
+        if self.padded.is_some() && !self.has_other_numbers && count(Kind::Text) == 0 {
+            // 12.50 beside 9.99 is an amount, and 2.10 beside 2.9 is a version.
+            let are_amounts = self.scales.values().all(|scale| *scale == 2);
+            return Type::Scalar(if are_amounts { CENTS } else { Scalar::String });
+        }
+        self.shape.column_type(self.counts).map_or(Type::Scalar(Scalar::Json), |(found, _)| found)
     }
-}
 
-impl Scale {
-    fn with(self, number: &str) -> Scale {
-        let digits = number.bytes().filter(u8::is_ascii_digit).count();
-        let own = match notation::scale(number) {
-            Some(scale) if digits <= usize::from(DECIMAL_PRECISION) => Scale::Fixed(scale as u8),
-            _ => Scale::Mixed,
-        };
-        if self == Scale::Unseen || self == own { own } else { Scale::Mixed }
+    /// `plain` is the text with a decimal point.
+    fn observe_spelling(&mut self, text: &str, plain: &str) {
+        let mut is_code = notation::is_code(plain);
+        if let Ok(number) = plain.parse::<f64>() {
+            let scale = notation::scale(plain).unwrap_or(0);
+            self.has_other_numbers |= !(1..=2).contains(&scale) || number.abs() >= 1e15;
+            is_code |= scale > 0 && *self.scales.entry(number.to_bits()).or_insert(scale) != scale;
+            if notation::is_padded(plain) {
+                self.padded.get_or_insert_with(|| text.trim().into());
+            }
+        }
+        if is_code {
+            self.code.get_or_insert_with(|| text.trim().into());
+        }
     }
 }
 

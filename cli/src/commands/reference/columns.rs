@@ -37,23 +37,20 @@ impl Columns {
                 field.data_type = given.fields[index].data_type.clone();
                 continue;
             }
-            let Some(old) = before.position(name).map(|index| &before.fields[index].data_type) else { continue };
-            if let (Type::Scalar(scalar), Some(code)) = (old, proposal.code(name))
-                && scalar.is_number()
-                && *old != field.data_type
-            {
-                if field.data_type == Type::Scalar(Scalar::String) {
-                    retyped.push(Retyped { name: name.clone(), before: *scalar, code: code.into() });
-                    continue;
+            match (before.position(name).map(|index| &before.fields[index].data_type), proposal.code(name)) {
+                (Some(Type::Scalar(old)), Some(code)) if old.is_number() => {
+                    retyped.push(Retyped { name: name.clone(), before: *old, code: code.into() });
                 }
-                // All values have the same number of decimals, as amounts do.
-                if !matches!(scalar, Scalar::Decimal { .. }) {
-                    let keeping = format!("--schema '{} string'", quote(name));
-                    warnings
-                        .push(format!("{name:?} stays {scalar}, so {code} loses its last zero: {keeping} keeps it"));
-                }
+                (Some(old), _) => field.data_type = old.clone(),
+                (None, _) => {}
             }
-            field.data_type = old.clone();
+            if let (Type::Scalar(scalar), Some(padded)) = (&field.data_type, proposal.padded(name))
+                && scalar.is_number()
+                && !matches!(scalar, Scalar::Decimal { .. })
+            {
+                let keeping = format!("--schema '{} string'", quote(name));
+                warnings.push(format!("{name:?} is a {scalar}, so {padded} loses its last zero: {keeping} keeps it"));
+            }
         }
         Ok(Columns { schema, retyped, warnings })
     }

@@ -36,7 +36,7 @@ async fn a_reference_table_keeps_codes_and_guesses_no_separator() {
     stdout(&set("zips", &[], "zip,rate\n10001,1.25"));
     let replaced = set("zips", &[], "zip,rate\n10001,1.25\n02134,1.50");
     assert_says(&replaced, 0, "\"zip\" changes from bigint to string");
-    assert_says(&replaced, 0, "\"rate\" stays double, so 1.50 loses its last zero");
+    assert_says(&replaced, 0, "\"rate\" is a double, so 1.50 loses its last zero");
     assert_eq!(scene.column("FROM zips"), ["10001,1.25", "02134,1.5"]);
     stdout(&set("zips", &["--schema", "zip int"], "zip\n02134"));
     stdout(&set("zips", &[], r#"[{"zip":10001},{"zip":10002},{"zip":"02134"}]"#));

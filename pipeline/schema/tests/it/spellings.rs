@@ -43,7 +43,10 @@ fn a_proposed_type_keeps_codes_as_written() {
     for (values, expected) in [
         (["10001", "02134"], "string"),
         (["2.1", "2.10"], "string"),
-        (["3", "2.10"], "string"),
+        (["2.9", "2.10"], "string"),
+        (["1.5", "1.500"], "string"),
+        (["9", "12.50"], "double"),
+        (["47.6062", "40.7120"], "double"),
         (["2.10", "n/a"], "string"),
         (["9.99", "12.50"], "decimal(18,2)"),
         (["12", "3.5"], "double"),
