@@ -125,6 +125,17 @@ def test_a_ranking_never_has_two_windows(cli, stream, warehouse, workers):
     assert warehouse("SELECT max(windows) FROM seen") == "1"
 
 
+def test_a_refused_row_deletes_nothing(cli, stream, warehouse):
+    warehouse(f"CREATE TABLE guarded ({RANKING_COLUMNS}, CHECK (window_start < 100))")
+    copy(cli, stream, warehouse, "guarded", *RANKING)
+    count = 0
+    for records, start in (ranking(1, north=2), 1), (ranking(999, north=1), 1), (ranking(998, north=1) + ranking(2, north=2), 2):
+        put(stream, records)
+        count += len(records)
+        expect_processed(cli, "guarded", count)
+        assert warehouse.rows("guarded") == rows(ranking(start, north=2))
+
+
 def test_a_replay_completes_the_last_window_and_revives_no_older_one(cli, stream, warehouse):
     warehouse(f"CREATE TABLE replayed ({RANKING_COLUMNS}, CONSTRAINT few CHECK (rank < 2))")
     copy(cli, stream, warehouse, "replayed", *RANKING)

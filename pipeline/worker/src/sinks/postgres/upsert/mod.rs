@@ -110,24 +110,43 @@ impl<'a> Upserter<'a> {
         self.session
             .execute(&format!("{SETTINGS}; SELECT pg_advisory_xact_lock({})", lock_key(&self.delivery)))
             .await?;
-        let truncation = lines.iter().filter_map(|line| self.truncation_by(line)).max();
-        let truncated = self.truncate(truncation.unwrap_or_default()).await?;
-        lines.retain(|line| line.version > truncated);
-        for (Line { row, .. }, refusal) in isolate(self.session, &lines, |lines| self.try_apply(lines)).await? {
-            rejected.push(match refusal {
-                Refusal::Server(error) => reject(row, &error),
-                Refusal::MissingRow => row.reject(STEP, "Postgres.MissingRow", MISSING_ROW),
-            });
-        }
+        rejected.extend(if self.sink.upsert.delete_older {
+            self.replace_older(lines).await?
+        } else {
+            let truncations = lines.iter().filter(|line| line.operation == Operation::Truncate);
+            let version = truncations.map(|line| line.version.clone()).max().unwrap_or_default();
+            self.truncate_and_apply(&version, lines).await?
+        });
         Ok(rejected)
     }
 
-    /// The version below which this line deletes all rows, if it does.
-    fn truncation_by<'l>(&self, line: &'l Line) -> Option<&'l str> {
-        if self.sink.upsert.delete_older {
-            return Some(line.order.as_str());
+    /// Keeps the rows of the highest order of which the table takes any. So a refused row deletes nothing.
+    async fn replace_older(&self, mut lines: Vec<Line>) -> Result<Vec<Rejection>, Stall> {
+        let mut rejected = Vec::new();
+        self.session.execute("SAVEPOINT newest").await?;
+        while let Some(order) = lines.iter().map(|line| line.order.clone()).max() {
+            let newest = Vec::from_iter(lines.extract_if(.., |line| line.order == order));
+            let count = newest.len();
+            let refused = self.truncate_and_apply(&order, newest).await?;
+            let took_any = refused.len() < count;
+            rejected.extend(refused);
+            if took_any {
+                break;
+            }
+            self.session.execute("ROLLBACK TO newest").await?;
         }
-        (line.operation == Operation::Truncate).then_some(line.version.as_str())
+        self.session.execute("RELEASE newest").await.map(|()| rejected)
+    }
+
+    async fn truncate_and_apply(&self, version: &str, mut lines: Vec<Line>) -> Result<Vec<Rejection>, Stall> {
+        let truncated = self.truncate(version).await?;
+        lines.retain(|line| line.version > truncated);
+        let refused = isolate(self.session, &lines, |lines| self.try_apply(lines)).await?;
+        let rejection = |(Line { row, .. }, refusal): (&Line, Refusal)| match refusal {
+            Refusal::Server(error) => reject(row, &error),
+            Refusal::MissingRow => row.reject(STEP, "Postgres.MissingRow", MISSING_ROW),
+        };
+        Ok(refused.into_iter().map(rejection).collect())
     }
 
     /// Deletes the rows that are older than `version`: other shards may have brought newer ones already. Returns the version of
