@@ -25,7 +25,10 @@ pub fn used_as_fields(tree: &Value, functions: &Functions) -> Vec<&'static str> 
     let mut suspects = descendants(tree);
     if selects.iter().any(groups) {
         let combines = |node: &&Value| functions.is_aggregate(&texts(&node["function_name"]).concat());
-        let arguments = suspects.into_iter().filter(combines).flat_map(|node| [&node["arguments"], &node["order_bys"]]);
+        let arguments = suspects
+            .into_iter()
+            .filter(combines)
+            .flat_map(|node| [&node["arguments"], &node["order_bys"], &node["filter"]]);
         suspects =
             arguments.chain(selects.iter().map(|select| &select["where_clause"])).flat_map(descendants).collect();
     }
@@ -49,7 +52,9 @@ pub fn may_be_null(tree: &Value, source: &String) -> bool {
 }
 
 /// Makes each use of the columns fall back on its macro. `query` is the rewrite's text.
-pub fn fill_nulls(query: &Query, source: &String, rewrite: &mut Rewrite) {
+///
+/// Changes nothing, and returns false, if that would rename a result or the SQL gives one of the names another meaning.
+pub fn fill_nulls(query: &Query, source: &String, rewrite: &mut Rewrite) -> bool {
     let nodes = descendants(&query.tree);
     let sources = Sources::new(&nodes, std::slice::from_ref(source));
     let is_redefined = |column: &str| {
@@ -62,14 +67,18 @@ pub fn fill_nulls(query: &Query, source: &String, rewrite: &mut Rewrite) {
         let own = own_nodes(select);
         let tested = Vec::from_iter(own.iter().filter_map(|node| tested_for_null(node)));
         let skipped = [own_nodes(&select["from_table"]), tested].concat();
+        let naming = naming_nodes(select);
         for node in own {
             let Some(column) = window_column(node) else { continue };
             let is_of_source = match texts(&node["column_names"]).as_slice() {
                 [table, _] => tables.iter().any(|other| qualifier(other).as_ref() == Some(table)),
                 path => path.len() == 1 && !tables.is_empty(),
             };
-            if !is_of_source || is_redefined(column) || is_among(node, &skipped) {
+            if !is_of_source || is_among(node, &skipped) {
                 continue;
+            }
+            if is_redefined(column) || is_among(node, &naming) {
+                return false;
             }
             let start = node["query_location"].as_u64().unwrap_or_default() as usize;
             let end = start + node["query_location_length"].as_u64().unwrap_or_default() as usize;
@@ -84,16 +93,24 @@ pub fn fill_nulls(query: &Query, source: &String, rewrite: &mut Rewrite) {
         let alias = if needs_name { format!(" AS {column} ") } else { String::new() };
         rewrite.wrap(start..end, " coalesce(", &format!(", {}){alias}", macro_name(column)));
     }
+    true
+}
+
+/// The expressions whose text is, or is a part of, the name of a result or of a struct's field.
+fn naming_nodes(select: &Value) -> Vec<&Value> {
+    let unnamed = items(&select["select_list"]).iter().filter(|item| item["alias"] == "");
+    let in_items = unnamed.filter(|item| window_column(item).is_none()).flat_map(descendants);
+    let structs = own_nodes(select).into_iter().filter(|node| node["function_name"] == "struct_pack");
+    let fields = structs.flat_map(|node| items(&node["arguments"])).filter(|field| texts(&field["name"]).is_empty());
+    in_items.chain(fields.map(|field| &field["expression"])).collect()
 }
 
 /// In `b.window_start IS NULL` and `count(b.window_start)`, the SQL asks whether the table `b` had a row.
 fn tested_for_null(node: &Value) -> Option<&Value> {
-    let operand = match node["type"].as_str()? {
-        "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL" => &node["children"][0],
-        _ if node["function_name"] == "count" => &node["arguments"][0]["expression"],
-        _ => return None,
-    };
-    (items(&operand["column_names"]).len() == 2).then_some(operand)
+    match node["type"].as_str()? {
+        "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL" => Some(&node["children"][0]),
+        _ => (node["function_name"] == "count").then(|| &node["arguments"][0]["expression"]),
+    }
 }
 
 fn window_column(node: &Value) -> Option<&'static str> {

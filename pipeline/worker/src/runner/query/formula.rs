@@ -27,6 +27,8 @@ const PICKING: [&str; 14] = [
     "nth_value",
 ];
 
+const TIME_COLUMNS: [&str; 3] = ["_arrival", "_time", "rowtime"];
+
 /// Each alias may use the one before it twice, so a short query could make a formula of any size.
 const ALIASES_MAX: usize = 32;
 
@@ -38,6 +40,10 @@ pub struct Formula {
     pub records: Vec<String>,
     /// It needs more than these times, so it can't be evaluated.
     pub reads_fields: bool,
+    /// It names a time field, which may hold a number of any unit, or a date.
+    pub names_time_field: bool,
+    /// It has a `lag` without a default.
+    pub has_bare_lag: bool,
     expanded_aliases: usize,
 }
 
@@ -103,6 +109,7 @@ impl<'a> Formulas<'a> {
         let function = texts(&node["function_name"]).concat();
         if PICKING.contains(&function.as_str()) {
             let offset = node["arguments"][1]["expression"]["literal"]["text"].as_str().unwrap_or("1");
+            formula.has_bare_lag |= function == "lag" && node["arguments"][2].is_null();
             let picked = format!("{record} {function} {offset}");
             return self.substitute(&node["arguments"][0]["expression"], &picked, outer, formula);
         }
@@ -123,6 +130,7 @@ impl<'a> Formulas<'a> {
     fn substitute_column(&self, node: &'a Value, record: &str, outer: &[&'a Value], formula: &mut Formula) -> Value {
         let path = texts(&node["column_names"]);
         if let Some(table) = self.time_table(&path) {
+            formula.names_time_field |= !path.last().is_some_and(|name| TIME_COLUMNS.contains(&name.as_str()));
             return formula.time_of(if record.is_empty() { &table } else { record });
         }
         let (table, name) = match path.as_slice() {
@@ -152,6 +160,11 @@ impl<'a> Formulas<'a> {
 }
 
 impl Formula {
+    /// Whether `lag` picks the record with this index.
+    pub fn is_lagged(&self, record: usize) -> bool {
+        self.records[record].contains(" lag ")
+    }
+
     fn time_of(&mut self, record: &str) -> Value {
         let index = self.records.iter().position(|known| known == record).unwrap_or(self.records.len());
         if index == self.records.len() {

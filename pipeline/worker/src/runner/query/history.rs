@@ -110,9 +110,14 @@ impl History {
             Purpose::Lookback if self.between(start, end).next().is_some() => {
                 self.between(i64::MIN, end).for_each(|(_, row)| table.push(row.number, row.line.clone()));
             }
-            Purpose::Delays { due_until_ms } if start < due_until_ms => {
-                table.window_ms = Some(start..end.min(due_until_ms));
-                self.between(i64::MIN, end).for_each(|(_, row)| table.push(row.number, row.line.clone()));
+            Purpose::Delays { due_until_ms } => {
+                // A fast clock gives a record a time after the query's end. Its own row is due all the same.
+                let newest_ms = self.between(start, end).last().map_or(i64::MIN, |(time_ms, _)| time_ms);
+                let until_ms = end.min(due_until_ms.max(newest_ms + 1));
+                if start < until_ms {
+                    table.window_ms = Some(start..until_ms);
+                    self.between(i64::MIN, end).for_each(|(_, row)| table.push(row.number, row.line.clone()));
+                }
             }
             Purpose::Sessions { gap_ms } if self.between(start - gap_ms + 1, end - gap_ms + 1).next().is_some() => {
                 let mut sessions = self.sessions(end);
@@ -128,7 +133,7 @@ impl History {
                     }
                 }
             }
-            Purpose::Lookback | Purpose::Delays { .. } | Purpose::Sessions { .. } => {}
+            Purpose::Lookback | Purpose::Sessions { .. } => {}
         }
         table
     }

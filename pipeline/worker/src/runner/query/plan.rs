@@ -21,6 +21,9 @@ use crate::stall::Stall;
 /// A record's position in its batch. Columns whose names begin so are not written.
 pub const ROW_COLUMN: &str = "braid:row";
 
+const NULL_BOUNDS_WARNING: &str = "the SQL's window_start and window_end are null in a row that an outer join makes \
+    without a record: to have them filled in, give each expression that uses them a new name with AS";
+
 const NULL_SESSION_WARNING: &str = "the SQL's window_start and window_end are null in a row that an outer join makes \
     without a record: fill them in, as with min(window_start) OVER ()";
 
@@ -101,10 +104,12 @@ impl Plan {
         let mut reads = reads(&query.tree, &tables, streams, known, &functions);
         reads.iter_mut().for_each(|reads| reads.has_rowtime = *is_stream || has_step);
         let has_null_bounds = bounds::may_be_null(&query.tree, &streams[0]);
-        let fills_bounds = has_null_bounds && scope == Scope::Window;
+        let fills_bounds =
+            has_null_bounds && scope == Scope::Window && bounds::fill_nulls(&query, &streams[0], &mut rewrite);
         if fills_bounds {
-            bounds::fill_nulls(&query, &streams[0], &mut rewrite);
             query = parse(session, &rewrite).await?;
+        } else if has_null_bounds && scope == Scope::Window {
+            warnings.insert(NULL_BOUNDS_WARNING.to_owned());
         } else if has_null_bounds && scope == Scope::Sessions {
             warnings.insert(NULL_SESSION_WARNING.to_owned());
         }

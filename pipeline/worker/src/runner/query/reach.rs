@@ -1,7 +1,8 @@
 //! Checks that the SQL of a query reaches no further in time than its lookback.
 //!
 //! Invariant: a frame, a comparison of two records' times, or an `_emit_at` that goes beyond the lookback is refused.
-//! So is a frame or such a comparison that DuckDB can't measure. Where the records decide the reach, it warns.
+//! So is a frame or such a comparison that DuckDB can't measure. Where the records decide the reach, it warns:
+//! they also decide the unit of a time field that is a number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,11 +87,14 @@ impl<'a> Check<'a> {
                 if window[side] != "EXPR_PRECEDING_RANGE" && window[side] != "EXPR_FOLLOWING_RANGE" {
                     continue;
                 }
-                let is_by_time = !self.formulas.formula(&window["orders"][0]["expression"]).records.is_empty();
-                if !is_by_time && bound["class"] == "CONSTANT" {
+                let order = self.formulas.formula(&window["orders"][0]["expression"]);
+                if order.records.is_empty() && bound["class"] == "CONSTANT" {
                     continue;
                 }
-                let length_ms = self.frame_ms(bound).await?;
+                let Some(length_ms) = self.frame_ms(bound).await? else {
+                    self.unmeasured(bound, &order, "frame", "order it by _time, and give it a constant INTERVAL")?;
+                    continue;
+                };
                 if window[side] == "EXPR_PRECEDING_RANGE" {
                     longest_ms = longest_ms.max(length_ms);
                 }
@@ -99,16 +103,27 @@ impl<'a> Check<'a> {
         Ok(longest_ms)
     }
 
-    async fn frame_ms(&mut self, bound: &'a Value) -> Result<u64, Refused> {
-        let advice = "order it by _time, and give it a constant such as INTERVAL 5 MINUTES";
-        let unknown = || Refused::at(bound, format!("can't tell whether this frame fits into --lookback: {advice}"));
+    /// `None` if DuckDB can't measure it.
+    async fn frame_ms(&mut self, bound: &'a Value) -> Result<Option<u64>, Refused> {
         let formula = self.formulas.formula(bound);
         if formula.reads_fields || !formula.records.is_empty() {
-            return Err(unknown());
+            return Ok(None);
         }
         let measured = async { Probe::new(self.session, &formula).await?.length_ms().await }.await;
-        let length_ms = self.outcome(measured).await?.flatten().ok_or_else(unknown)?;
-        self.fit(bound, "a frame spans", length_ms)
+        let length_ms = self.outcome(measured).await?.flatten();
+        length_ms.map(|length_ms| self.fit(bound, "a frame spans", length_ms)).transpose()
+    }
+
+    fn unmeasured(&mut self, node: &Value, formula: &Formula, what: &str, advice: &str) -> Result<(), Refused> {
+        if !formula.names_time_field {
+            return Err(Refused::at(node, format!("can't tell whether this {what} fits into --lookback: {advice}")));
+        }
+        let lookback = duration_text(self.lookback_ms);
+        self.warnings.insert(format!(
+            "the SQL computes with its time field in a {what}, which is wrong if it spans more than {lookback}: to have \
+             that checked, {advice}"
+        ));
+        Ok(())
     }
 
     /// How long after its records a row is due.
@@ -148,7 +163,18 @@ impl<'a> Check<'a> {
         let mut distances = Vec::new();
         for Comparison { node, formula, is_filter } in self.comparisons(select)? {
             for later in 0..2 {
-                let Threshold { distance_ms, holds_beyond } = self.threshold(node, &formula, later).await?;
+                let Some(Threshold { distance_ms, holds_beyond }) = self.threshold(&formula, later).await? else {
+                    let advice = "compare _time, as in b._time <= a._time + INTERVAL 5 MINUTES";
+                    self.unmeasured(node, &formula, "comparison", advice)?;
+                    break;
+                };
+                if formula.has_bare_lag && formula.is_lagged(1 - later) && holds_beyond {
+                    self.warn_of_null_lag();
+                }
+                // Whether a record is of another day than the one before it shows at any distance.
+                if is_equality(node) && (formula.is_lagged(0) || formula.is_lagged(1)) {
+                    continue;
+                }
                 let pair = (formula.records[1 - later].clone(), formula.records[later].clone());
                 if is_filter && !holds_beyond {
                     tighten(&mut bounds, pair.clone(), distance_ms);
@@ -169,6 +195,14 @@ impl<'a> Check<'a> {
             }
         }
         Ok(longest_ms)
+    }
+
+    fn warn_of_null_lag(&mut self) {
+        let lookback = duration_text(self.lookback_ms);
+        self.warnings.insert(format!(
+            "the SQL compares a time with its lag, which may be null after a gap of more than {lookback}: give it a \
+             default, as in lag(_time, 1, '-infinity')"
+        ));
     }
 
     fn warn_of_open_join(&mut self) {
@@ -224,12 +258,9 @@ impl<'a> Check<'a> {
         Ok(comparisons)
     }
 
-    async fn threshold(&mut self, node: &Value, formula: &Formula, later: usize) -> Result<Threshold, Refused> {
+    async fn threshold(&mut self, formula: &Formula, later: usize) -> Result<Option<Threshold>, Refused> {
         let measured = async { Probe::new(self.session, formula).await?.threshold(later).await }.await;
-        self.outcome(measured).await?.ok_or_else(|| {
-            let advice = "compare _time, as in b._time <= a._time + INTERVAL 5 MINUTES";
-            Refused::at(node, format!("can't tell whether this comparison fits into --lookback: {advice}"))
-        })
+        self.outcome(measured).await
     }
 
     /// `None` if DuckDB has refused the formula.
@@ -275,6 +306,11 @@ fn inequalities(node: &Value) -> Vec<(&Value, &str, &Value)> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Whether it is `=`, `<>` or one of their kind.
+fn is_equality(node: &Value) -> bool {
+    node["class"] == "COMPARISON" && !node["type"].as_str().unwrap_or_default().contains("THAN")
 }
 
 /// Whether all its [`inequalities`] hold if it does.

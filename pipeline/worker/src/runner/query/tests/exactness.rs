@@ -74,7 +74,6 @@ async fn reaching_beyond_the_lookback_is_refused_in_any_spelling() {
         (frame("INTERVAL 1 MONTH"), "a frame spans 1month"),
         (frame("to_seconds(301)"), "a frame spans 5m1s"),
         (frame("to_minutes(v)"), "can't tell whether this frame fits"),
-        (frame("600000").replace("_time", "t"), "can't tell whether this frame fits"),
         (silence("_time + INTERVAL '15 min'"), "delays a row by 15m"),
         (silence("date_trunc('hour', _time) + '1h'"), "delays a row by 1h"),
         (silence("CASE WHEN v > 1 THEN _time + '6m' ELSE _time END"), "delays a row by 6m"),
@@ -83,7 +82,7 @@ async fn reaching_beyond_the_lookback_is_refused_in_any_spelling() {
         (join("date_diff('second', a._time, b._time) < 900"), "spans 15m"),
         (join("b._time = date_add(a._time, INTERVAL '01:00')"), "spans 1h"),
         (join("a._time::DATE = b._time::DATE"), "spans 1day"),
-        (join("b.t - a.t < 600000"), "can't tell whether this comparison fits"),
+        (join("b._time - a._time < 600000"), "can't tell whether this comparison fits"),
         (format!("SELECT v FROM (SELECT *, {gap} AS gap FROM s) WHERE gap > '15 min'"), "spans 15m"),
     ] {
         let outcome = run(&lookback(5, &sql), &[]).await;
@@ -95,6 +94,7 @@ async fn reaching_beyond_the_lookback_is_refused_in_any_spelling() {
 async fn a_reach_that_depends_on_the_records_is_a_warning() {
     let asof = "SELECT a.v FROM s a ASOF JOIN s b ON a._time >= b._time";
     let inner = "SELECT _time, avg(v) OVER (ORDER BY _time RANGE INTERVAL 3 MINUTES PRECEDING) AS v FROM s";
+    let lagging = |condition: &str| format!("SELECT v FROM s WINDOW w AS (ORDER BY _time) QUALIFY {condition}");
     let rate = "(v - lag(v) OVER w) / epoch(_time - lag(_time) OVER w)";
     for (sql, warning) in [
         (asof.to_owned(), Some("joins records at any distance")),
@@ -106,10 +106,16 @@ async fn a_reach_that_depends_on_the_records_is_a_warning() {
         (silence("_time + '5 min'"), None),
         (frame("INTERVAL 3 MINUTES").replace("FROM s", &format!("FROM ({inner})")), Some("add up to 6m")),
         (format!("WITH c AS ({inner}) {}", frame("INTERVAL 2 MINUTES").replace("FROM s", "FROM c")), None),
-        (format!("SELECT v FROM s WINDOW w AS (ORDER BY _time) QUALIFY {rate} > 3600"), None),
+        (lagging(&format!("{rate} > 3600")), None),
         ("SELECT v FROM s WHERE _arrival - _time < INTERVAL 1 DAY".to_owned(), None),
+        (frame("60").replace("_time", "t"), Some("computes with its time field in a frame")),
+        (lagging("t - lag(t) OVER w < 60"), Some("computes with its time field in a comparison")),
+        (lagging("_time - lag(_time) OVER w > INTERVAL 5 MINUTES"), Some("may be null after a gap")),
+        (lagging("_time - lag(_time) OVER w < INTERVAL 5 MINUTES"), None),
+        (lagging("_time - INTERVAL 5 MINUTES > lag(_time, 1, '-infinity') OVER w"), None),
+        (lagging("_time::DATE <> (lag(_time) OVER w)::DATE"), Some("may be null after a gap")),
     ] {
-        let warnings = run(&Query { schema: "v int".into(), ..lookback(5, &sql) }, &[]).await.expect(&sql);
+        let warnings = run(&Query { schema: "v int, t bigint".into(), ..lookback(5, &sql) }, &[]).await.expect(&sql);
         assert_eq!(warnings.len(), usize::from(warning.is_some()), "{sql}: {warnings:?}");
         assert!(warning.is_none_or(|warning| warnings[0].contains(warning)), "{sql}: {warnings:?}");
     }
@@ -148,6 +154,10 @@ async fn no_row_is_due_after_the_end() {
     let spec = Query { end_ms, backfill: true, ..lookback(5, &silence("_time + INTERVAL 5 MINUTES")) };
     assert_eq!(run(&spec, &records).await.unwrap(), ["{v:1}"]);
     assert_eq!(repeat_older_step(&spec, &records).await, ["{v:1}", "{v:2}"]);
+
+    let from_a_fast_clock = format!(r#"{{"t":{},"v":3}}"#, START_MS + 120_000);
+    let undelayed = Query { sql: "SELECT v, _time AS _emit_at FROM s".into(), ..spec };
+    assert_eq!(run(&undelayed, &[&from_a_fast_clock]).await.unwrap(), ["{v:3}"]);
 }
 
 #[tokio::test]
@@ -176,6 +186,7 @@ async fn a_field_named_window_start_is_read_or_warned_of() {
     for (sql, minute, warns) in [
         ("SELECT arg_max(s.window_start, n) AS at FROM s", "13:00", true),
         ("SELECT window_start FROM s ORDER BY n DESC LIMIT 1", "13:00", true),
+        ("SELECT window_end, count(*) FILTER (minute(window_start) > 1) AS n FROM s GROUP BY ALL", "n:0", true),
         ("SELECT window_start, sum(n) AS n FROM s GROUP BY ALL", "13:00", false),
         ("SELECT arg_max(_time, n) AS at FROM s", "13:02", false),
         ("SELECT arg_max(_data->>'window_start', n) AS at FROM s", "13:02", false),
@@ -198,8 +209,19 @@ async fn every_row_of_an_outer_join_has_its_window() {
     ] {
         assert_eq!(run(&with_payments(sql), &records).await.unwrap(), [row], "{sql}");
     }
-    let unmatched = "SELECT paid FROM s FULL JOIN pay USING (id) WHERE s.window_start IS NULL";
-    assert_eq!(run(&with_payments(unmatched), &records).await.unwrap(), ["{paid:4}"]);
+    for column in ["s.window_start", "window_start"] {
+        let unmatched = format!("SELECT paid FROM s FULL JOIN pay USING (id) WHERE {column} IS NULL");
+        assert_eq!(run(&with_payments(&unmatched), &records).await.unwrap(), ["{paid:4}"]);
+    }
+    for (item, key) in [
+        ("window_start::DATE", "{CAST(window_start AS DATE):"),
+        ("strftime(window_start, '%H') AS window_start", "{window_start:"),
+        ("struct_pack(window_start) AS w", "{w:{window_start:"),
+    ] {
+        let sql = format!("SELECT {item} FROM s FULL JOIN pay USING (id)");
+        let output = run(&with_payments(&sql), &records).await.unwrap();
+        assert!(output[0].starts_with(key) && output.concat().contains("are null in a row"), "{sql}: {output:?}");
+    }
     assert_eq!(repeat_older_step(&with_payments(full), &records).await[1], "{window_start:null,n:1}");
 
     let session = Some(Session { gap_ms: 1_000, ..Session::default() });
