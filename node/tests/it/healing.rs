@@ -198,6 +198,10 @@ async fn a_group_whose_directory_is_gone_does_not_begin_anew() {
     let mut cluster = TestCluster::start_with(one_group).await;
     create(&mut client(&cluster, 0), "s", 1).await;
     fill(&client(&cluster, 0), 20).await;
+    // Two nodes acknowledge a write. A replica that has had no entry yet has nothing to lose.
+    let applied = |node: usize| Some(*cluster.node(node).groups().get(GROUP)?.replica().applied().borrow());
+    let through = applied(0).max(applied(1));
+    eventually("the replica to catch up", || (applied(2) >= through).then_some(())).await;
     cluster.stop(2).await;
     let (dir, elsewhere) = (cluster.data_dir(2).join("groups/1"), cluster.data_dir(2).join("moved-by-mistake"));
     fs::rename(&dir, &elsewhere).unwrap();
