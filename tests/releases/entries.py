@@ -43,6 +43,7 @@ STORED_BY = {
     "node/src/tier/format.rs 1": "put tiered",
     "pipeline/schema/src/declaration.rs 1": "schema set packed",
     "pipeline/spec/src/dashboard.rs 1": "dashboard import house",
+    "pipeline/spec/src/dashboard.rs 2": "dashboard import sized",
     "pipeline/worker/src/sinks/postgres/sink.rs 1": "delivery create items",
     "pipeline/runner/src/transforms/fanout.rs 1": "--jq '.items[]'",
     "item backlog": "shop/app/stock",

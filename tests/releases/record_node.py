@@ -87,6 +87,7 @@ stream delete deleted
 13 schema set packed 'seconds bigint, began timestamp, cost decimal(6,2), tags map<string, array<string>>'
 13 reference set sites sites.csv
 13 dashboard import house dashboard.json
+20 dashboard import sized sized.json
 14 source create shop --from postgres://braid@db.invalid/shop --table public.orders --stream orders --paused \
     --password-file secret --publication braid --no-snapshot --warn-wal 2GiB
 14 delivery create iceberg --stream events --paused --to s3://lake/iceberg --format iceberg --keep-snapshots 2h \
@@ -244,6 +245,16 @@ cluster transfer-leader --group 1 --to 1
 7 query replay copy --no-wait
 7 query pause copy --no-wait
 7 query delete copy --yes
+20 alert list
+20 alert describe hot
+20 alert test hot
+20 alert update dead --silent 20m
+20 alert tag dead team=web
+20 alert errors dead
+20 alert replay dead --no-wait
+20 alert resume dead --no-wait
+20 alert pause dead --no-wait
+20 alert delete dead --yes
 7 channel tag archive team=web
 7 channel errors archive
 7 channel resume archive --no-wait
@@ -337,6 +348,7 @@ def write_inputs(cluster: Cluster) -> None:
         "sites.csv": "site,height\nnorth,12\nsüd,3.5\n",
         "things.csv": "name,site\nsensor,north\n",
         "dashboard.json": json.dumps({"braid_dashboard": 1, "range_s": 900, "charts": [chart]}),
+        "sized.json": json.dumps({"braid_dashboard": 2, "range_s": 900, "charts": [{**chart, "width": "full"}]}),
         "secret": "test-secret\n",
         "s3.key": "TESTKEY:test-secret\n",
         "own-streams.json": policy(

@@ -40,7 +40,7 @@ mod generated {
 
 pub use alert::Transition;
 pub use blocker::Blocker;
-pub use dashboard::*;
+pub use dashboard::{Chart, ChartHeight, ChartKind, ChartWidth, Dashboard};
 pub use document::{DocumentActions, check_document};
 pub use failure::Failure;
 pub use generated::delivery::Destination;
