@@ -3,6 +3,7 @@
 import contextlib
 import json
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
@@ -20,6 +21,7 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["content-length"])).decode()
         status = self.server.status
         self.server.requests.append(Request({name.lower(): text for name, text in self.headers.items()}, body, status))
+        time.sleep(self.server.delay_s)
         self.send_response(status)
         self.send_header("content-length", "0")
         self.end_headers()
@@ -30,11 +32,12 @@ class Handler(BaseHTTPRequestHandler):
 
 @contextlib.contextmanager
 def webhook():
-    """Yields a server with `url` and `requests`. It responds with its `status`."""
+    """Yields a server with `url` and `requests`. It responds with its `status`, after `delay_s`."""
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.url = f"http://127.0.0.1:{server.server_port}/hook"
         server.requests = []
         server.status = 200
+        server.delay_s = 0
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             yield server

@@ -20,6 +20,7 @@ def test_a_condition_that_cannot_work_is_refused(cli, refused, stream):
         (["--when=temp >"], "syntax error"),
         (["--when=avg(temp) > 30"], "needs a window"),
         (["--when=temp > 30", "--window=1m"], "GROUP BY"),
+        (["--when=count(*) < 1 AND hour(any_value(window_end)) = 8", "--window=1m"], "window's bounds"),
         (["--when=random() > 0.5"], "random"),
         (["--silent=1m", "--for=1m"], "--for: does not apply"),
         (["--when=true", "--to=mailto:a@example.com", "--template=x"], "--template: applies only"),
@@ -76,6 +77,51 @@ def test_a_silent_key_is_forgotten_and_known_from_earlier_records(client, cli, s
     assert states([fired, forgotten]) == [("firing", "a"), ("resolved", "a")]
     assert forgotten["cause"] == {"type": "forgotten"}
     cli("alert", "delete", "dead", "--yes")
+
+
+def test_a_shorter_time_keeps_the_keys_that_wait(client, cli, stream, replace_worker):
+    replace_worker()
+    cli("alert", "create", "dead", "--stream", stream.name, "--by=device", "--silent=1h")
+    put(stream, [{"device": "a"}])
+    # By then a second of silence does not reach back to the record.
+    later_ms = time.time() * 1000 + 15_000
+    wait_for("its clock", lambda: (cli("alert", "describe", "dead")[0].get("watermark_ms") or 0) > later_ms)
+    cli("alert", "update", "dead", "--silent=1s")
+    assert states(transitions(client, stream, "dead", 1)) == [("firing", "a")]
+    cli("alert", "delete", "dead", "--yes")
+
+
+def test_an_early_update_keeps_the_keys_of_old_records(client, cli, stream, replace_worker):
+    def described():
+        return cli("alert", "describe", "dead")[0]
+
+    put(stream, [{"device": "a"}])
+    # Longer than the alert reaches back.
+    time.sleep(12)
+    replace_worker()
+    flags = ["--by=device", "--silent=1s", "--from=trim-horizon", "--late=5m"]
+    cli("alert", "create", "dead", "--stream", stream.name, *flags)
+    wait_for("a checkpoint", lambda: described().get("watermark_ms"))
+    cli("alert", "update", "dead", "--late=1s")
+    assert states(transitions(client, stream, "dead", 1)) == [("firing", "a")]
+    cli("alert", "delete", "dead", "--yes")
+
+
+def test_keys_and_signs_of_life_in_any_spelling(client, cli, stream, replace_worker):
+    replace_worker()
+    cli("alert", "create", "ids", "--stream", stream.name, "--by=device", "--when=temp > 30")
+    cli("alert", "create", "nested", "--stream", stream.name, f"--by={stream.name}.id", "--when=temp > 50")
+    cli("alert", "create", "beats", "--stream", stream.name, "--by=_key", "--silent=1s")
+    devices = [1, "1", "abc", 2.5, 2**53 + 1, 89445012345678901231]
+    put(stream, [{"device": device, "temp": 35} for device in devices], key=lambda _: "json")
+    put(stream, [{"device": 1, stream.name: {"id": 7}, "temp": 55}], key=lambda _: "json")
+    cli("put", stream.name, "alive", "--key=text")
+    assert states(transitions(client, stream, "ids", 4)) == [("firing", key) for key in ("1", "abc", "2.5", str(2**53 + 1))]
+    wait_for("the refusal", lambda: "too many digits" in str(cli("alert", "errors", "ids")))
+    assert states(transitions(client, stream, "nested", 1)) == [("firing", "7")]
+    wait_for("the text's key", lambda: ("firing", "text") in states(transitions(client, stream, "beats")))
+    for name in "ids", "nested", "beats":
+        cli("alert", "delete", name, "--yes")
 
 
 def test_a_worker_needs_no_rights_but_to_run_resources(tmp_path):

@@ -13,7 +13,7 @@ from datetime import datetime
 import pytest
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
-from cluster import free_port, wait_for
+from cluster import BOUND_S, free_port, wait_for
 from pipelines import put
 from receivers import transitions, webhook
 
@@ -88,9 +88,30 @@ def test_a_template_keeps_values_as_text(cli, stream, replace_worker, tmp_path):
         cli("alert", "delete", name, "--yes")
 
 
+def test_the_doctor_reports_a_receiver_that_is_too_slow(cluster, cli, stream, replace_worker):
+    def report():
+        return subprocess.run(cluster.command("doctor"), capture_output=True, text=True, timeout=BOUND_S, check=False)
+
+    replace_worker()
+    with webhook() as hook:
+        hook.delay_s = 2
+        flags = ["--by=device", "--when=temp > 30", "--to", hook.url, "--template={{key}}"]
+        cli("alert", "create", "slow", "--stream", stream.name, *flags)
+        put(stream, [{"device": device, "temp": 35} for device in range(200)])
+        wait_for("a minute's requests", lambda: len(hook.requests) > 30, bound_s=150)
+        wait_for("the finding", lambda: "behind with its notifications" in " ".join(report().stdout.split()))
+        cli("alert", "delete", "slow", "--yes")
+
+
 class Inbox:
     def __init__(self):
         self.mails = []
+
+    async def handle_RCPT(self, server, session, envelope, address, options):
+        if address.startswith("gone@"):
+            return "550 no such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
 
     async def handle_DATA(self, server, session, envelope):
         self.mails.append((envelope.rcpt_tos, email.message_from_bytes(envelope.content, policy=email.policy.default)))
@@ -132,7 +153,7 @@ def test_a_thousand_keys_make_one_mail(client, cli, stream, replace_worker, tmp_
         wait_for(cause, lambda: cause in (cli("alert", "describe", "dead")[0]["reason"] or ""))
 
     replace_worker()
-    flags = ["--by=device", "--silent=2s", "--to=mailto:ops@example.com,duty@example.com", "--no-wait"]
+    flags = ["--by=device", "--silent=2s", "--to=mailto:ops@example.com,gone@example.com,duty@example.com", "--no-wait"]
     cli("alert", "create", "dead", "--stream", stream.name, *flags)
     waits_for("add [smtp]")
     with mail_server(tmp_path, tls) as (port, mails):
@@ -159,6 +180,7 @@ def test_a_thousand_keys_make_one_mail(client, cli, stream, replace_worker, tmp_
         assert recipients == ["ops@example.com", "duty@example.com"]
         assert mail["subject"] == "[1000 FIRING] dead: silent for 2s"
         assert mail.get_content().count("FIRING  device=d") == 1_000
+        wait_for("the refusal", lambda: "gone@example.com: 550" in str(cli("alert", "errors", "dead")))
 
         put(stream, [{"device": HOSTILE}])
         wait_for("another mail", lambda: len(mails) == 2)

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use braid_client::Resource;
+use braid_client::{Client, Resource};
 use braid_env::time::{unix_ms, wall_ms};
 use braid_pipeline::alert::KEYS_MAX;
 use braid_pipeline::{Alert, Spec};
 
 use super::{Finding, Step, Urgency};
-use crate::resources::{Positions, State};
+use crate::resources::{Positions, State, lag};
 use crate::text::{age_text, counted, escaped};
 
 /// An idle alert stores its clock every ten seconds.
@@ -39,6 +39,40 @@ pub fn diagnose(resource: &Resource, positions: &Positions) -> Vec<Finding> {
     for warning in positions.query.iter().flat_map(|query| &query.warnings) {
         let problem = format!("may miss alarms: {}", escaped(warning));
         findings.push(finding(Urgency::Note, problem, "It goes on.", step("Its settings:", "describe")));
+    }
+    findings
+}
+
+/// The alert's consumer group on its output stream sends the notifications.
+pub async fn examine_notifications(client: &Client, resource: &Resource) -> Vec<Finding> {
+    let Some(spec) = Alert::from_bytes(&resource.spec).ok().filter(|spec| !spec.to.is_empty()) else {
+        return Vec::new();
+    };
+    let name = &resource.name;
+    let mut sender = resource.clone();
+    sender.source.clone_from(&spec.output_stream);
+    let mut findings = Vec::new();
+    let mut report = |urgency, problem: String, impact: &str, step| {
+        findings.push(Finding::new(urgency, format!("Alert {name} {problem}."), impact.to_owned(), vec![step]));
+    };
+    if State::new(resource) == State::Running
+        && let Ok(lag) = lag(client, &sender).await
+        && lag.behind > BEHIND_MAX + Duration::from_millis(spec.group_wait_ms())
+    {
+        let step = Step::manual("Make its receiver faster, or use a template that takes many transitions at once.");
+        let problem = format!("is {} behind with its notifications", age_text(lag.behind));
+        report(Urgency::Soon, problem, "Its alarms come late.", step);
+    }
+    let totals = Positions::fetch(client, &sender.source, &sender.consumer_group).await.unwrap_or_default().totals;
+    if totals.failed > 0 {
+        let step = Step::run("See which:", format!("braid alert errors {name}"));
+        let problem = format!("has had addresses refused in {}", counted(totals.failed, "mail"));
+        report(Urgency::Note, problem, "The other addresses have got them.", step);
+    }
+    if totals.expired > 0 {
+        let step = Step::manual(format!("Give stream {} a retention that outlasts an outage.", sender.source));
+        let problem = format!("has lost up to {} to retention", counted(totals.expired, "notification"));
+        report(Urgency::Note, problem, "They were never sent.", step);
     }
     findings
 }

@@ -115,6 +115,7 @@ impl Case {
                 && let Ok(positions) = &positions
             {
                 case.own_findings = super::alerts::diagnose(resource, positions);
+                case.own_findings.extend(super::alerts::examine_notifications(client, resource).await);
             }
             let Positions { totals, query, .. } = positions.unwrap_or_default();
             // The records after a query's end don't wait for it.

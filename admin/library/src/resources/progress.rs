@@ -63,7 +63,7 @@ impl Positions {
         Ok(positions)
     }
 
-    async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Positions, Error> {
+    pub(crate) async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Positions, Error> {
         let group = match client.consumer_groups(stream, Some(group)).await {
             Err(error) if error.reason() == Some(Reason::ConsumerNotFound) => None,
             groups => groups?.pop(),

@@ -3,7 +3,7 @@
 use braid_admin::alerts;
 use braid_admin::json::Pipeline;
 use braid_admin::resources::State;
-use braid_admin::text::counted;
+use braid_admin::text::{counted, escaped};
 use braid_client::Resource;
 use braid_pipeline::{Alert, Spec, Transition};
 use futures_util::{StreamExt, stream};
@@ -68,7 +68,8 @@ fn print_keys(listed: &[Listed]) -> Result<(), Failure> {
         hidden += firing.len().saturating_sub(KEYS_SHOWN_MAX);
         for transition in firing.iter().take(KEYS_SHOWN_MAX) {
             let since = Transition::time_text(transition.since);
-            keys.add_row([&transition.alert, &transition.key_words(), &since, &transition.value_words()]);
+            let (key, value) = (escaped(&transition.key_words()), escaped(&transition.value_words()));
+            keys.add_row([&transition.alert, &key, &since, &value]);
         }
     }
     if keys.row_count() > 0 {

@@ -24,7 +24,7 @@ pub enum Command {
     ///
     /// Examples:
     ///   braid alert create hot --stream sensors --by device \
-    ///     --when 'temp > 30' --for 1m --to https://example.com/hook
+    ///     --when 'temp > 30' --for 1m --to http://pager:8080/hook
     ///   braid alert create dead --stream sensors --by device \
     ///     --silent 15m --to mailto:ops@example.com
     ///   braid alert create slow --stream orders --window 5m --when 'count(*) < 10'

@@ -6,6 +6,7 @@ mod transition;
 
 use std::collections::BTreeSet;
 
+use braid_schema::tokens::tokens;
 use braid_stream::limits::HOUR_MS;
 
 use crate::kind::{require, sized, start, stream_name, unchanged, within};
@@ -86,6 +87,11 @@ impl Alert {
         self.silent_ms() + windows_ms + self.for_ms.max(self.resolve_after_ms) + REREAD_MARGIN_MS
     }
 
+    /// Whether the condition, the filter or the value has this name, or one that begins with it and a dot.
+    pub fn computes_with(&self, name: &str) -> bool {
+        [&self.when, &self.filter, &self.value].into_iter().any(|expression| names(expression, name))
+    }
+
     /// `None` if it sends no notifications.
     pub fn recipient(&self) -> Result<Option<Recipient>, SpecError> {
         if self.to.is_empty() { Ok(None) } else { Recipient::parse(&self.to).map(Some) }
@@ -134,6 +140,9 @@ impl Alert {
         } else {
             require("when", !self.when.trim().is_empty(), "give a condition, or a time of silence")?;
             require("forget_ms", self.forget_ms.is_none(), "applies only to silence")?;
+            let names_bounds = names(&self.when, "window_start") || names(&self.when, "window_end");
+            let advice = "can't use a window's bounds: Alertmanager's time intervals limit an alert to certain hours";
+            require("when", self.window_ms.is_none() || !names_bounds, advice)?;
         }
         require("hop_ms", self.hop_ms.is_none() || self.window_ms.is_some(), "applies only to a window")?;
         require("forget_ms", self.forget_ms.is_none() || !self.by.is_empty(), "applies only to an alert with keys")?;
@@ -195,6 +204,10 @@ impl Alert {
 pub fn label_name(field: &str) -> String {
     let name = field.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
     if name.starts_with(|first: char| first.is_ascii_digit()) { format!("_{name}") } else { name }
+}
+
+fn names(expression: &str, name: &str) -> bool {
+    tokens(expression).iter().any(|token| token.text.trim_matches('"').eq_ignore_ascii_case(name))
 }
 
 /// In the largest unit that divides it.

@@ -59,10 +59,11 @@ fn a_spec_and_a_checkpoint_have_golden_bytes() {
                    \xa8\x01\x01";
     assert_eq!(spec.encode_to_vec(), golden);
     assert_eq!(Kind::named("alert").unwrap().level(golden), Level::ALERTS);
-    let alert = Some(AlertProgress { snapshot_ms: 1, snapshot_parts: 2, firing: 3, keys: 4, untracked: 5 });
+    let alert =
+        Some(AlertProgress { snapshot_ms: 1, snapshot_parts: 2, firing: 3, keys: 4, untracked: 5, reread_ms: 6 });
     assert_eq!(
         Progress { alert, ..Progress::default() }.encode_to_vec(),
-        b"\x32\x0a\x08\x01\x10\x02\x18\x03\x20\x04\x28\x05"
+        b"\x32\x0c\x08\x01\x10\x02\x18\x03\x20\x04\x28\x05\x30\x06"
     );
 }
 

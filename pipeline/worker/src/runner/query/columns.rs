@@ -45,6 +45,8 @@ pub struct Columns {
     given: Schema,
     inferred: Schema,
     pub warnings: Warnings,
+    /// The paths of fields whose numbers count as text, unless they have a given type. So `7` and `"7"` are the same.
+    pub identifiers: Vec<Vec<String>>,
     /// If there is one, `given` is its schema.
     pub decoder: Option<Decoder>,
     /// The table of the joined stream.
@@ -65,6 +67,7 @@ impl Columns {
             given,
             inferred,
             warnings: Warnings::default(),
+            identifiers: Vec::new(),
             decoder: None,
             joined: None,
             has_older_joins: false,
@@ -194,6 +197,9 @@ impl Columns {
     pub fn fields(&mut self, mut object: Object) -> Result<Object, Refusal> {
         self.warnings.observe(&object);
         object.retain(|name, value| !value.is_null() && self.wants(name));
+        for path in self.identifiers.iter().filter(|path| position(&self.given.fields, &path[0]).is_none()) {
+            record::spell_identifier(&mut object, path).map_err(|message| Refusal { code: MISFIT, message })?;
+        }
         if self.fit(&mut object, Mode::Check).is_err() {
             let before = self.inferred.clone();
             // What a misfit has added stays: an array of mixed types must conflict with the same type next time.

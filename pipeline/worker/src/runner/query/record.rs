@@ -157,6 +157,25 @@ pub fn local_time_ms(object: &Object, field: &str, zone: &TimeZone) -> Result<i6
     Ok(if start_ms(&TimeZone::UTC) == Some(utc_ms) { start_ms(zone).unwrap_or(utc_ms) } else { utc_ms })
 }
 
+/// Turns a number or a boolean at `path` into its text. Fails if parsing may have rounded it.
+pub fn spell_identifier(object: &mut Object, path: &[String]) -> Result<(), String> {
+    const EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+    let Some((name, rest)) = path.split_first() else { return Ok(()) };
+    let Some((_, value)) = object.iter_mut().find(|(key, _)| key.eq_ignore_ascii_case(name)) else { return Ok(()) };
+    match (&mut *value, rest) {
+        (Value::Object(members), _) => return spell_identifier(members, rest),
+        (Value::Number(number), []) if number.is_f64() => {
+            let Some(number) = number.as_f64().filter(|number| number.abs() < EXACT_MAX) else {
+                return Err(format!("field {name:?} has too many digits for a key: send it as a string"));
+            };
+            *value = number.to_string().into();
+        }
+        (Value::Number(_) | Value::Bool(_), []) => *value = value.to_string().into(),
+        _ => {}
+    }
+    Ok(())
+}
+
 /// The event time by rules 0 and 1: digits count from 1970, even if they look like a date.
 pub fn older_time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
     let value = find(object, field, "NoTime")?;

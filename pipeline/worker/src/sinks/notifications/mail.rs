@@ -108,7 +108,9 @@ impl Mailer {
     }
 
     /// Without a mail, it only asks whether the server would take one for these addresses.
-    pub async fn send(&self, mail: Option<Mail>) -> Result<(), Stall> {
+    ///
+    /// An address that the server refuses for good holds up no other. Returns those, each with the server's reply.
+    pub async fn send(&self, mail: Option<Mail>) -> Result<Vec<String>, Stall> {
         let Smtp { host, tls, user, .. } = &self.smtp;
         let mut server =
             SmtpClientBuilder::new_with_tls_connector(host.clone(), self.smtp.port(), self.connector.clone())
@@ -128,19 +130,25 @@ impl Mailer {
         })
     }
 
-    async fn converse<S>(&self, mut client: SmtpClient<S>, mail: Option<Mail>) -> Result<(), Error>
+    async fn converse<S>(&self, mut client: SmtpClient<S>, mail: Option<Mail>) -> Result<Vec<String>, Error>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         client.mail_from(&self.smtp.from, &Parameters::new()).await?;
+        let mut refused = Vec::new();
         for address in &self.addresses {
-            client.rcpt_to(address, &Parameters::new()).await?;
+            match client.rcpt_to(address, &Parameters::new()).await {
+                Err(Error::UnexpectedReply(reply)) if reply.code >= 500 && refused.len() + 1 < self.addresses.len() => {
+                    refused.push(format!("{address}: {} {}", reply.code, excerpt(&reply.message)));
+                }
+                outcome => outcome?,
+            }
         }
         if let Some(mail) = mail {
             client.data(self.encode(mail)?).await?;
         }
         let _ = client.quit().await; // the server has the mail
-        Ok(())
+        Ok(refused)
     }
 
     fn encode(&self, Mail { id, subject, text }: Mail) -> std::io::Result<Vec<u8>> {

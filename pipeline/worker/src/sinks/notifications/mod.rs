@@ -1,6 +1,7 @@
 //! Sends an alert's transitions to a webhook, to Alertmanager or by mail: one notification for each batch, at least once.
 //!
-//! Invariant: no notification is dropped. Whatever the receiver responds, the batch waits and is sent again.
+//! Invariant: no notification is dropped. Whatever the receiver responds, the batch waits and is sent again. Only a mail
+//! that some of its addresses have got is not: the error stream names the others.
 
 pub mod alertmanager;
 mod http;
@@ -81,26 +82,31 @@ impl Sink for Notifier {
             Channel::Webhook(endpoint, _) => endpoint.check().await,
             // An empty list changes nothing, and shows whether the URL and the token are right.
             Channel::Alertmanager(endpoint) => alertmanager::send(endpoint, &self.wording, &[]).await,
-            Channel::Mail(mailer) => mailer.send(None).await,
+            Channel::Mail(mailer) => mailer.send(None).await.map(drop),
         }
     }
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
         let transitions = Vec::from_iter(batch.rows.iter().filter_map(|row| Transition::parse(&self.uid, &row.data)));
-        if !transitions.is_empty() {
-            self.send(&transitions).await?;
+        let mut prepared = Prepared { filtered: (batch.rows.len() - transitions.len()) as u64, ..Prepared::default() };
+        if let Some(first) = batch.rows.iter().find(|row| Transition::parse(&self.uid, &row.data).is_some()) {
+            let refused = self.send(&transitions).await?;
+            if !refused.is_empty() {
+                prepared.rejected.push(first.reject("notification", "Mail.AddressRefused", refused.join("; ")));
+            }
         }
-        Ok(Prepared { filtered: (batch.rows.len() - transitions.len()) as u64, ..Prepared::default() })
+        Ok(prepared)
     }
 }
 
 impl Notifier {
-    async fn send(&self, transitions: &[Transition]) -> Result<(), Stall> {
+    /// Returns the mail addresses that were refused.
+    async fn send(&self, transitions: &[Transition]) -> Result<Vec<String>, Stall> {
         let wording = &self.wording;
         match &self.channel {
             Channel::Webhook(endpoint, None) => {
                 let body = wording.webhook_payload(transitions).to_string();
-                endpoint.post(Some(&message::id(transitions)), true, body).await
+                endpoint.post(Some(&message::id(transitions)), true, body).await?;
             }
             Channel::Webhook(endpoint, Some(template)) => {
                 // A batch from before an update may be larger.
@@ -109,10 +115,10 @@ impl Notifier {
                     let body = template.render(|name| wording.placeholder(name, group));
                     endpoint.post(Some(&message::id(group)), template.is_json, body).await?;
                 }
-                Ok(())
             }
-            Channel::Alertmanager(endpoint) => alertmanager::send(endpoint, wording, transitions).await,
-            Channel::Mail(mailer) => mailer.send(Some(wording.mail(transitions))).await,
+            Channel::Alertmanager(endpoint) => alertmanager::send(endpoint, wording, transitions).await?,
+            Channel::Mail(mailer) => return mailer.send(Some(wording.mail(transitions))).await,
         }
+        Ok(Vec::new())
     }
 }

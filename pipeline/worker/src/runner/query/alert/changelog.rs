@@ -25,6 +25,8 @@ pub struct Changelog<'a> {
     transitions: Output,
     pub errors: Output,
     has_changed: bool,
+    /// A pause may outlast the output's retention, so the last checkpoint does not wait with a snapshot.
+    pub is_closing: bool,
     /// Retention has removed the snapshot, so it is unknown which keys fired.
     pub is_incomplete: bool,
 }
@@ -42,6 +44,7 @@ impl<'a> Changelog<'a> {
             transitions: Output::open(client, "output", output_stream, &resource.uid).await?,
             errors: Output::open(client, "error", &resource.error_stream, &resource.uid).await?,
             has_changed: true,
+            is_closing: false,
             is_incomplete: false,
         };
         let start = Position::AtTimestamp(from_unix_ms(changelog.latest().start_ms(unix_ms(resource.created))));
@@ -80,7 +83,7 @@ impl<'a> Changelog<'a> {
             progress.firing = latest.firing().count() as u64;
             let pause_ms = SNAPSHOT_MS_MIN + SNAPSHOT_MS_PER_KEY * latest.by_key.len() as u64;
             let age_ms = now_ms.saturating_sub(progress.snapshot_ms);
-            let is_due = age_ms >= SNAPSHOT_MS_MAX || self.has_changed && age_ms >= pause_ms;
+            let is_due = age_ms >= SNAPSHOT_MS_MAX || self.has_changed && (self.is_closing || age_ms >= pause_ms);
             is_due.then(|| latest.snapshot(now_ms))
         });
         let Some(parts) = parts else { return Ok(()) };

@@ -39,8 +39,9 @@ pub struct Row {
 }
 
 pub fn query(alert: &Alert) -> Query {
-    let table = identifier(alert.stream.rsplit('/').next().unwrap_or_default());
-    let fields = Vec::from_iter(alert.by.iter().map(|field| path(field)));
+    let stream = alert.stream.rsplit('/').next().unwrap_or_default();
+    let table = identifier(stream);
+    let fields = Vec::from_iter(alert.by.iter().map(|field| path(stream, field)));
     let when = if alert.silent_ms.is_some() { "false" } else { &alert.when };
     let value = if alert.value.is_empty() { compared(&alert.when).unwrap_or("NULL") } else { &alert.value };
     let results = format!("{} AS \"{HOLDS_COLUMN}\", {} AS \"braid:value\"", enclosed(when), enclosed(value));
@@ -57,6 +58,11 @@ pub fn query(alert: &Alert) -> Query {
         "SELECT {keys}{results}, false AS \"braid:empty\" FROM {table} WHERE {filter} GROUP BY {groups} \
          UNION ALL SELECT {nulls}{results}, true FROM {table} WHERE false"
     ))
+}
+
+pub fn reads_no_field(alert: &Alert) -> bool {
+    let is_plain_silence = alert.silent_ms.is_some() && alert.filter.is_empty() && alert.declared.is_none();
+    is_plain_silence && alert.by.iter().all(|field| field == "_key")
 }
 
 /// A position in the SQL above would not help the user.
@@ -120,8 +126,10 @@ fn key_column(index: usize) -> String {
     format!("braid:key{index}")
 }
 
-fn path(field: &str) -> String {
-    Vec::from_iter(field.split('.').map(identifier)).join(".")
+/// DuckDB takes `site.id` for the column `id` if the table's name is `site`.
+fn path(stream: &str, field: &str) -> String {
+    let is_ambiguous = field.split_once('.').is_some_and(|(first, _)| first.eq_ignore_ascii_case(stream));
+    Vec::from_iter(is_ambiguous.then_some(stream).into_iter().chain(field.split('.')).map(identifier)).join(".")
 }
 
 /// The line break ends a comment.
@@ -129,7 +137,7 @@ fn enclosed(expression: &str) -> String {
     format!("({expression}\n)")
 }
 
-/// The left side of a condition that is one comparison.
+/// The left side of a condition that is one comparison, or the right side if the left is a number.
 fn compared(when: &str) -> Option<&str> {
     let mut depth = 0;
     let is_outer = |token: &Token<'_>| {
@@ -145,7 +153,8 @@ fn compared(when: &str) -> Option<&str> {
     // These are other operators: ->, <<, >>, <@, @>, <-> and !~.
     let is_other = left.ends_with(['-', '@'])
         || ["<<", ">>", "<@", "<->", "!~", "!!"].iter().any(|other| right.starts_with(other));
-    (!is_other && !left.trim().is_empty()).then_some(left)
+    let side = if left.trim().parse::<f64>().is_ok() { right.trim_start_matches(['<', '>', '=', '!']) } else { left };
+    (!is_other && !left.trim().is_empty()).then_some(side)
 }
 
 /// A long text ends with its hash, so that two keys stay apart.
@@ -176,6 +185,7 @@ mod tests {
             ("temp > 30", Some("temp ")),
             ("avg(a) - min(b > 1)>=3", Some("avg(a) - min(b > 1)")),
             ("\"a>b\" != 'and'", Some("\"a>b\" ")),
+            ("30 <= temp", Some(" temp")),
             ("a > 1 AND b > 2", None),
             ("doc->>'a' = 'x'", None),
             ("door_open", None),

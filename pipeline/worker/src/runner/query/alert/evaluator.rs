@@ -53,7 +53,10 @@ impl<'a> Setup<'a> {
     ) -> Result<Setup<'a>, Stall> {
         let mut engine = Engine::start(query, limits).await.map_err(condition::without_position)?;
         let blank = QueryProgress { version: stored.version, warnings: stored.warnings.clone(), ..Default::default() };
-        let state = State::new(query, version, engine.all_columns(inferred)?, &blank);
+        let mut columns = engine.all_columns(inferred)?;
+        let paths = spec.by.iter().map(|field| Vec::from_iter(field.split('.').map(str::to_owned)));
+        columns.identifiers = paths.filter(|path| !spec.computes_with(&path[0])).collect();
+        let state = State::new(query, version, columns, &blank);
         let mut absence = spec.silent_ms.map(|ms| Absence { after_ms: ms as i64, holds: true, value: Value::Null });
         if let Some(window) = &query.window
             && let Some(result) = engine.evaluate(&state.columns, &Table::default()).await?.pop()
@@ -99,14 +102,19 @@ impl<'a> Setup<'a> {
 
 impl Evaluator<'_> {
     /// Takes records that continue each shard, and the time before which all have arrived. Returns those that fail.
-    pub async fn take(&mut self, inputs: Vec<Input>, frontier_ms: u64) -> Result<Vec<(Input, Refusal)>, Stall> {
+    pub async fn take(&mut self, mut inputs: Vec<Input>, frontier_ms: u64) -> Result<Vec<(Input, Refusal)>, Stall> {
         self.frontier_ms = self.frontier_ms.max(frontier_ms);
+        if condition::reads_no_field(self.spec) {
+            // So a record of any format is a sign of life.
+            inputs.iter_mut().for_each(|input| input.data = "{}".into());
+        }
         let step = block_in_place(|| self.state.step(inputs, Closing::Frontier(frontier_ms), 0));
         for table in step.tables {
             if table.window_ms.as_ref().is_some_and(|window| window.start < self.complete_since_ms) {
                 continue;
             }
-            let results = self.engine.evaluate(&self.state.columns, &table).await?;
+            let results =
+                self.engine.evaluate(&self.state.columns, &table).await.map_err(condition::without_position)?;
             let window_end = table.window_ms.map(|window| Moment { time_ms: window.end, cause: Cause::Window });
             block_in_place(|| self.observe(results.iter().map(|result| result.row.as_str()), window_end))?;
         }

@@ -45,6 +45,7 @@ pub struct Execution<'a> {
     stored_at: Instant,
     /// The checkpoint from which it has resumed. Its records are counted, and their failures are reported.
     resumed: QueryProgress,
+    resumed_clock_ms: i64,
     counts: Counts,
     transitions: u64,
     progress: AlertProgress,
@@ -60,19 +61,19 @@ impl<'a> Execution<'a> {
         runner: &'a AlertRunner,
         lease: &'a ShardLease,
         stored: &'a watch::Sender<QueryProgress>,
-        progress: AlertProgress,
+        mut progress: AlertProgress,
         latest: &'a Mutex<Latest>,
     ) -> Result<Execution<'a>, Stall> {
         let AlertRunner { candidate: Candidate { client, context, resource, .. }, spec } = runner;
         let resumed = stored.borrow().clone();
-        let reread_ms = resumed.closed_ms.map_or(0, |clock_ms| (clock_ms as u64).saturating_sub(spec.reach_ms()));
-        let query = Query { start_ms: Some(reread_ms.max(spec.start_ms())), ..condition::query(spec) };
+        let clock_ms = resumed.closed_ms.unwrap_or(unix_ms(resource.created) as i64 - 1);
+        progress.reread_ms = progress.reread_ms.min((clock_ms as u64).saturating_sub(spec.reach_ms()));
+        let query = Query { start_ms: Some(progress.reread_ms.max(spec.start_ms())), ..condition::query(spec) };
         let shared = Shared::load(context.state.clone()).await?;
         let limits = &context.worker.config.queries;
         let setup = Setup::new(spec, &query, limits, &shared.schemas, &resumed, context.version).await?;
         let setup = setup.within(&client.stream(&resource.source).describe().await?);
         let changelog = Changelog::open(client, resource, &spec.output_stream, latest).await?;
-        let clock_ms = resumed.closed_ms.unwrap_or(unix_ms(resource.created) as i64 - 1);
         let evaluator = setup.finish(&resource.name, &resource.uid, clock_ms, &changelog.latest());
         Ok(Execution {
             runner,
@@ -82,6 +83,7 @@ impl<'a> Execution<'a> {
             counts: resumed.counts.unwrap_or_default(),
             transitions: resumed.results,
             resumed,
+            resumed_clock_ms: clock_ms,
             progress,
             evaluator,
             source: Source::single(client, &resource.source, &resource.consumer_group, &query).await?,
@@ -96,7 +98,10 @@ impl<'a> Execution<'a> {
         loop {
             let cut = tokio::select! {
                 biased;
-                () = &mut end => return self.store().await.map(drop),
+                () = &mut end => {
+                    self.changelog.is_closing = true;
+                    return self.store().await.map(drop);
+                }
                 cut = self.source.next_cut(&mut self.evaluator.state) => cut?,
             };
             self.step(cut).boxed().await?;
@@ -172,6 +177,10 @@ impl<'a> Execution<'a> {
             return Err(too_many_shards(checkpoint.shards.len(), QUERY_SHARDS_MAX));
         }
         let clock_ms = self.evaluator.tracker.clock_ms();
+        // What older records have made due is written only once the clock has moved.
+        if clock_ms > self.resumed_clock_ms {
+            self.progress.reread_ms = (clock_ms as u64).saturating_sub(self.runner.spec.reach_ms());
+        }
         checkpoint.closed_ms = Some(clock_ms);
         checkpoint.watermark_ms = Some(clock_ms);
         (checkpoint.counts, checkpoint.results) = self.totals();
