@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { assertAccessible, fixture, region, shows } from "./support/browser.js";
+import { setTimeout as sleep } from "node:timers/promises";
+import { assertAccessible, button, confirm, fixture, region, shows } from "./support/browser.js";
 import { Cluster } from "./support/cluster.js";
 
 const env = fixture(Cluster.dev);
@@ -33,6 +34,9 @@ test("an alert shows its condition and the keys that fire, as text and up to a l
   await assertAccessible(page, "an alert that fires");
   await report([MARKUP], 20);
   await shows(firing, "No key fires");
+  await firing.getByRole("link", { name: "Transitions" }).click();
+  await shows(page.locator("tbody"), "resolved");
+  await page.goBack();
 
   await report(
     Array.from({ length: 201 }, (_, n) => `room-${n}`),
@@ -44,4 +48,25 @@ test("an alert shows its condition and the keys that fire, as text and up to a l
   await page.goto("/stream/consumers?stream=rooms.hot.errors");
   await page.locator(".empty, tbody").waitFor();
   assert.equal(await page.getByText("Pipeline (alert)").count(), 0, "its checkpoint is no consumer");
+});
+
+test("a busy alert comes first, shows its keys although they load slowly, and says when it is paused", async () => {
+  const { cluster, page } = env;
+  await cluster.braid("stream", "create", "pumps");
+  await cluster.braid(..."trigger create audit --stream pumps --function audit --no-wait".split(" "));
+  await cluster.braid(..."alert create worn --stream pumps --by pump --when".split(" "), "hours > 9");
+  const stop = cluster.offer("pumps", 10, (n) => ["key", JSON.stringify({ pump: `pump-${n}`, hours: 10 })]);
+  await page.goto("/pipelines?filter=pumps");
+  await shows(page.locator("tbody tr").first(), /[1-9]\d* firing/);
+
+  // This is longer than the page takes to learn of the next transition.
+  await page.route(/alert\/firing/, (route) => sleep(4_000).then(() => route.continue()));
+  await page.getByRole("link", { name: "worn" }).click();
+  await shows(region(page, "Firing"), "pump=pump-");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await stop();
+
+  await button(page, "Pause").click();
+  await confirm(page, "Pause");
+  await shows(region(page, "Firing"), "The alert is not running");
 });

@@ -1,5 +1,6 @@
 // An alert's condition, and the keys that fire.
 
+import { useState } from "preact/hooks";
 import type { Pipeline } from "../../api";
 import { counted, dateTime, number, visible } from "../../format";
 import { usePoll } from "../../poll";
@@ -16,15 +17,15 @@ export function FiringBadge({ pipeline: { alert, state } }: { pipeline: Pipeline
 }
 
 export function Firing({ pipeline }: { pipeline: Pipeline }) {
-  const { name, alert, results, spec } = pipeline;
-  // Reading the transitions is costly, so only a new one starts it early.
-  const firing = usePoll("alert/firing", { name }, 30_000, JSON.stringify([results, alert?.firing]));
+  const { name, alert, spec, state } = pipeline;
+  const firing = useFiring(pipeline);
   const history = typeof spec?.output_stream === "string" && (
-    <a href={links.records(spec.output_stream)}>Transitions</a>
+    <a href={links.records(spec.output_stream, { from: "oldest", field: `alert=${name}` })}>Transitions</a>
   );
   return (
     <Panel title="Firing" aside={history}>
       {alert && <Facts rows={{ Condition: <code>{visible(alert.condition, "\n")}</code> }} />}
+      {state !== "running" && <Notice tone="warn">The alert is not running, so these keys may be out of date.</Notice>}
       {alert && alert.untracked > 0 && (
         <Notice tone="bad">It has too many keys, and has ignored {counted(alert.untracked, "reading")}.</Notice>
       )}
@@ -54,4 +55,14 @@ export function Firing({ pipeline }: { pipeline: Pipeline }) {
       </Loaded>
     </Panel>
   );
+}
+
+/** Reading the transitions is costly, so only a new one starts it early. */
+function useFiring({ name, alert, results }: Pipeline) {
+  const version = JSON.stringify([results, alert?.firing]);
+  const [requested, setRequested] = useState({ version, after: 0 });
+  const firing = usePoll("alert/firing", { name }, 30_000, requested.version);
+  // Another version cancels the request. If each did so at once, the list of a busy alert would never arrive.
+  if (version !== requested.version && firing.at > requested.after) setRequested({ version, after: firing.at });
+  return firing;
 }

@@ -29,7 +29,7 @@ export function PipelineState({ pipeline }: { pipeline: Pipeline }) {
   const [tone, label] = STATES[pipeline.state];
   return (
     <>
-      <Badge tone={tone}>{label}</Badge> <FiringBadge pipeline={pipeline} />
+      <FiringBadge pipeline={pipeline} /> <Badge tone={tone}>{label}</Badge>
     </>
   );
 }
@@ -81,6 +81,7 @@ function Pipelines({ stream }: { stream?: string }) {
       {({ pipelines, denied_kinds: denied }) => {
         const all = pipelines.filter((pipeline) => stream === undefined || pipeline.stream === stream);
         const shown = all.filter((pipeline) => matchesFilter(pipeline.name, pipeline.stream));
+        shown.sort((left, right) => Number(isFiring(right)) - Number(isFiring(left)));
         return (
           <>
             {denied.length > 0 && (
@@ -99,6 +100,8 @@ function Pipelines({ stream }: { stream?: string }) {
     </Loaded>
   );
 }
+
+const isFiring = ({ alert }: Pipeline): boolean => (alert?.firing ?? 0) > 0;
 
 function PipelineTable({ pipelines, at }: { pipelines: Pipeline[]; at: number }) {
   return (
