@@ -123,6 +123,19 @@ test("a fixed range sees only its records, in local time or UTC, and dragging zo
   assert.deepEqual(page.faults, []);
 });
 
+test("a range that ends in the future gets new records, and a link with an impossible range shows the saved one", async () => {
+  const { cluster, page } = env;
+  await createStream("ahead", [{ n: 1 }]);
+  await cluster.dashboard("ahead", 900, [{ title: "Sum", kind: "number", sql: "SELECT sum(n) FROM ahead" }]);
+  await page.goto(`/dashboard?name=ahead&range=7200&until=${Date.now() + 3_600_000}`);
+  await shows(region(page, "Sum"), /^1$/);
+  await cluster.put("ahead", [["key", '{"n": 10}']]);
+  await shows(region(page, "Sum"), /^11$/);
+  await page.goto("/dashboard?name=ahead&range=-5&until=1e30");
+  await shows(region(page, "Sum"), /^11$/);
+  await shows(page, "Live");
+});
+
 test("ids name series, a variable selects rows, and long labels stay whole", async () => {
   const { cluster, page } = env;
   const site = (name) => `pam_unix(sshd:auth): authentication failure for the user's site ${name}`;
@@ -138,9 +151,9 @@ test("ids name series, a variable selects rows, and long labels stay whole", asy
   ];
   await cluster.dashboard("meters", 900, charts, { variables: { site: site("a") } });
   await page.goto("/dashboard?name=meters");
-  for (const title of ["Id", "Named"]) {
-    await shows(region(page, title), "101 3");
-    await shows(region(page, title), "102 5");
+  for (const [title, column] of Object.entries({ Id: "meter_id", Named: "meter" })) {
+    await shows(region(page, title), `${column}=101 3`);
+    await shows(region(page, title), `${column}=102 5`);
   }
   await shows(region(page, "Site"), /^3$/);
   const label = region(page, "Bars").getByText(site("b"));

@@ -96,7 +96,7 @@ test("a query's page has its SQL on the first screen, and says when a backfill i
   assert.ok((await stat(page, "SQL").boundingBox()).y < 400);
 });
 
-test("schemas and reference tables have pages, and SQL completes their names", async () => {
+test("schemas and reference tables have pages, and SQL completes a column", async () => {
   const { cluster, page } = env;
   writeFileSync(`${cluster.directory}/owners.csv`, "phone,owner\n+1,ann\n");
   await cluster.braid("reference", "set", "owners", "owners.csv");

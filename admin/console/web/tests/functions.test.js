@@ -16,7 +16,7 @@ const { indentJson, preview } = await load("payload.ts");
 const { slope, trend } = await load("trend.ts");
 const { layOut } = await load("pages/stream/braid.ts");
 const { joinFindings } = await load("pages/cluster/findings.ts");
-const { axisRange, gapsOf, silenceMax } = await load("pages/sql/timeline.ts");
+const { axisRange, followsArrival, gapsOf, silenceMax } = await load("pages/sql/timeline.ts");
 const { numberLabel } = await load("pages/sql/values.ts");
 const { completions, variablesIn, withVariables } = await load("syntax.ts");
 
@@ -138,6 +138,13 @@ test("a live axis has its whole period, unless the records are about another tim
   assert.deepEqual(axisRange([1010, 1020], period), [1000, 1060]);
   assert.deepEqual(axisRange([970, 990], period), [970, 1060]);
   assert.deepEqual(axisRange([10, 20], period), [10, 20]);
+});
+
+test("dragging zooms only where a line's times are arrival times, or close to them", () => {
+  const period = { from: 1000, until: 1060, present: 1060 };
+  assert.ok(followsArrival([960, 1020], period), "the starts of buckets");
+  assert.ok(!followsArrival([10, 1050], period), "an import that ends now");
+  assert.ok(!followsArrival([1050, 9000], period), "a forecast");
 });
 
 test("a variable is one string, and is not replaced in strings, names or comments", () => {

@@ -35,9 +35,7 @@ export function ChartOptions({ chart, onChart }: { chart: SavedChart; onChart: (
           onValue={(high) => set({ threshold_high: high })}
         />
         <Field label="Numbers that name a series" placeholder="meter" value={series} onValue={onSeries} />
-        {chart.kind === "line" && (
-          <NumberField label="Gap after seconds" value={chart.gap_s} onValue={(gap_s) => set({ gap_s })} />
-        )}
+        <NumberField label="Longest silence (s)" value={chart.gap_s} onValue={(gap_s) => set({ gap_s })} />
       </div>
       <div class="form-row">
         <Choice label="Width" options={WIDTHS} value={widthOf(chart)} onValue={(width) => set({ width })} />

@@ -12,7 +12,7 @@ import { Refusal, ResultTable, Warnings } from "../sql/Result";
 import { CURRENT_S, ResultChart } from "../sql/ResultChart";
 import type { Period } from "../sql/timeline";
 import { breach, numberLabel } from "../sql/values";
-import { OLD_MS, useLive } from "./live";
+import { isSettled, OLD_MS, useLive } from "./live";
 
 export const NEEDS: Record<ChartKind, string> = {
   line: "A line needs a time or a number first, and then numbers. Other columns name the series.",
@@ -49,10 +49,11 @@ export function ChartBody({ data, shown, ...props }: Props & { data?: ChartData 
   }
   const until = (shown.until_ms ?? data.now_ms) / 1000;
   const period = { from: until - shown.range_s, until, present: Math.min(until, data.now_ms / 1000) };
+  const isOld = data.age_ms > OLD_MS && !isSettled(data, shown.until_ms);
   return (
     <>
       <Drawing {...props} period={period} result={data.result} />
-      {data.age_ms > OLD_MS && <small class="warn">This is {duration(data.age_ms)} old.</small>}
+      {isOld && <small class="warn">This is {duration(data.age_ms)} old.</small>}
       {props.chart.kind !== "line" && <Silences data={data} period={period} gapS={props.chart.gap_s} />}
       <Warnings streams={data.streams} />
     </>

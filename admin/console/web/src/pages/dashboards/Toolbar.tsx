@@ -69,7 +69,7 @@ function RangeDialog({ shown, zone, onClose }: Closable & Pick<Props, "shown" | 
     onClose();
   };
   return (
-    <Dialog title={`Records that arrived, in ${zone === "utc" ? "UTC" : "local time"}`} onClose={onClose}>
+    <Dialog title={`Arrival times (${ZONES[zone]})`} onClose={onClose}>
       <form class="stack" onSubmit={submit}>
         <div class="form-row">
           <Field label="From" type="datetime-local" step={1} required value={from} onValue={setFrom} />

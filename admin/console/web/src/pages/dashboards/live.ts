@@ -63,7 +63,7 @@ function requestFor({ charts, range_s, until_ms, variables = {} }: Dashboard): D
 }
 
 /** A range that has ended gets no more records. */
-function isSettled(data: ChartData, untilMs = Infinity): boolean {
+export function isSettled(data: ChartData, untilMs = Infinity): boolean {
   return data.state === "ready" && data.now_ms - data.age_ms > untilMs + OLD_MS;
 }
 

@@ -5,7 +5,7 @@ import uPlot from "uplot";
 import { theme } from "../../ui/Chart";
 import { wallClock, type Zone } from "../../zone";
 import type { LineChart } from "./chart";
-import { axisRange, overlaps, type Period } from "./timeline";
+import { axisRange, followsArrival, type Period } from "./timeline";
 import { thresholds, withUnit, type Marks } from "./values";
 
 export interface LinesProps {
@@ -28,7 +28,7 @@ export function Lines(props: LinesProps) {
   // The plot outlives an update of its data, so it reads the newest props from here.
   const latest = useRef(props);
   latest.current = props;
-  const zooms = Boolean(props.onZoom && period && chart.isTime && overlaps(chart.points, period));
+  const zooms = Boolean(props.onZoom && period && chart.isTime && followsArrival(chart.points, period));
   const shape = JSON.stringify([chart.isTime, chart.series.length, zone, zooms]);
   useEffect(() => {
     const element = host.current;

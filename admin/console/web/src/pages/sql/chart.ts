@@ -28,13 +28,12 @@ export type Chart = BarChart | LineChart;
 /** The only type of time that a zone changes. */
 export const INSTANT = "TIMESTAMP WITH TIME ZONE";
 
-/** Classes of the stylesheet. There are at most this many series. */
+/** Classes of the stylesheet. There are at most this many series. Red comes last, because it marks thresholds. */
 export const COLORS = [
   "blue",
   "teal",
-  "red",
-  "amber",
   "purple",
+  "amber",
   "pink",
   "green",
   "sky",
@@ -42,6 +41,7 @@ export const COLORS = [
   "navy",
   "orange",
   "gray",
+  "red",
 ];
 const BARS_MAX = 30;
 
@@ -66,7 +66,8 @@ export function chartOf(
   // The columns that are not numbers name the series. Unless a chart is wanted, only a single one does.
   const naming = wanted || whole || groups.length === 1 ? groups : [];
   const cells = (row: Row) => {
-    const labels = naming.map(({ index }) => row[index] ?? "NULL");
+    // In a legend, a bare number would look like a value.
+    const labels = naming.map(({ name, index, is_number }) => (is_number ? `${name}=` : "") + (row[index] ?? "NULL"));
     const nameOf = (name: string) => (numbers.length > 1 || labels.length === 0 ? [...labels, name] : labels).join(" ");
     return numbers.map(({ name, index }) => [nameOf(name), row[index]] as const);
   };

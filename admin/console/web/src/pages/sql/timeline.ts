@@ -39,9 +39,15 @@ export function gapsOf(points: number[], values: (number | null)[], silence = In
 }
 
 /** Records that arrived in the period may be about another time, as an import of last year's readings is. */
-export function overlaps(points: number[], period: Period): boolean {
+function overlaps(points: number[], period: Period): boolean {
   const length = period.until - period.from;
   return (points.at(-1) ?? 0) >= period.from - length && (points[0] ?? 0) <= period.until + length;
+}
+
+/** A zoom selects arrival times. It would find no records at the times of an import that ends today. */
+export function followsArrival(points: number[], period: Period): boolean {
+  const length = period.until - period.from;
+  return (points[0] ?? 0) >= period.from - length && (points.at(-1) ?? 0) <= period.until + length;
 }
 
 /** The whole period, so that silence at its end shows, and all points. */
