@@ -168,7 +168,26 @@ test("a finding about each node appears once, with each node's command", () => {
   });
   const [joined, other] = joinFindings([finding(1, "same"), finding(2, "other"), finding(3, "same")]);
   assert.deepEqual(joined.subjects, ["Node 1", "Node 3"]);
-  assert.deepEqual(joined.steps, [{ say: "Restart node N.", commands: ["restart 1", "restart 3"] }]);
+  assert.deepEqual(joined.steps, [{ texts: ["Restart node N."], commands: ["restart 1", "restart 3"] }]);
   assert.deepEqual(other.subjects, ["Node 2"]);
   assert.equal(joinFindings([1, 2].map((node) => ({ ...finding(node, "same"), urgency: "now" }))).length, 2);
+});
+
+test("full disks are one finding, which keeps each node's figures", () => {
+  const says = ["Files take 980 KiB. On node 1:", "Files take 1.2 MiB. On node 2:"];
+  const finding = (say, index) => ({
+    urgency: "soon",
+    what: `Disk ${index + 1}`,
+    means: "same",
+    mend: [{ say, command: "df -h" }, { say: `Copy DIR/node-${index + 1}/node.key.` }],
+  });
+  assert.deepEqual(
+    joinFindings(says.map(finding)).map(({ steps }) => steps),
+    [
+      [
+        { texts: says, commands: ["df -h"] },
+        { texts: ["Copy DIR/node-N/node.key."], commands: [] },
+      ],
+    ],
+  );
 });

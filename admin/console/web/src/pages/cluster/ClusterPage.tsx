@@ -94,9 +94,11 @@ function Findings({ diagnosis }: { diagnosis: Diagnosis }) {
             <p>{visible(finding.means)}</p>
             {finding.subjects.length > 1 && <p class="muted">Take all steps for one of these before the next.</p>}
             <ol>
-              {finding.steps.map(({ say, commands }, step) => (
+              {finding.steps.map(({ texts, commands }, step) => (
                 <li key={step}>
-                  {visible(say)}
+                  {texts.map((text) => (
+                    <div key={text}>{visible(text)}</div>
+                  ))}
                   {commands.map((command) => (
                     <Command key={command} line={visible(command)} />
                   ))}
