@@ -30,6 +30,9 @@ const env = fixture(Cluster.secured, async (cluster) => {
     "1s",
     "--no-wait",
   );
+  await cluster.braid(..."alert create quiet --stream orders --silent 1s --no-wait".split(" "));
+  writeFileSync(`${cluster.directory}/shops.csv`, "shop,city\na,Oslo\n");
+  await cluster.braid("reference", "set", "shops", "shops.csv");
   writeFileSync(`${cluster.directory}/worker.toml`, 'directories = ["lake"]');
   cluster.start(["worker", "--config", "worker.toml"]);
 });
@@ -92,6 +95,10 @@ test("a read-only user sees everything and can change nothing", async () => {
     ["/dashboard?name=counts", "orders: 0"],
     ["/stream/records?stream=orders", "not JSON"],
     ["/pipeline?kind=delivery&name=lake", "not valid JSON"],
+    ["/pipelines", "1 firing"],
+    ["/pipeline?kind=alert&name=quiet", "(no key)"],
+    ["/schemas", "shops"],
+    ["/reference?name=shops", "city"],
     ["/stream?stream=orders", "Leader"],
   ]) {
     await page.goto(url);
