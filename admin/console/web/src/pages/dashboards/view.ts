@@ -5,14 +5,13 @@ import { navigate, param, withParams } from "../../router";
 import { variablesIn } from "../../syntax";
 
 export function shownDashboard(saved: Dashboard): Dashboard {
-  const until_ms = param("until") === "now" ? undefined : wholeParam("until", 13) || saved.until_ms;
-  const range_s = wholeParam("range", 9) || saved.range_s;
+  const until_ms = param("until") === "now" ? undefined : wholeNumber(param("until"), 13) || saved.until_ms;
+  const range_s = wholeNumber(param("range"), 9) || saved.range_s;
   return { ...saved, range_s, until_ms, variables: shownVariables(saved.charts, saved) };
 }
 
 /** Zero unless it is a whole number. With more digits, a time would be beyond what `Date` can show. */
-function wholeParam(name: string, digitsMax: number): number {
-  const text = param(name);
+function wholeNumber(text: string, digitsMax: number): number {
   return /^\d+$/.test(text) && text.length <= digitsMax ? Number(text) : 0;
 }
 
