@@ -116,7 +116,9 @@ def test_keys_and_signs_of_life_in_any_spelling(client, cli, stream, replace_wor
     put(stream, [{"device": device, "temp": 35} for device in devices], key=lambda _: "json")
     put(stream, [{"device": 1, stream.name: {"id": 7}, "temp": 55}], key=lambda _: "json")
     cli("put", stream.name, "alive", "--key=text")
-    assert states(transitions(client, stream, "ids", 4)) == [("firing", key) for key in ("1", "abc", "2.5", str(2**53 + 1))]
+    assert states(transitions(client, stream, "ids", 4)) == [
+        ("firing", key) for key in ("1", "abc", "2.5", str(2**53 + 1))
+    ]
     wait_for("the refusal", lambda: "too many digits" in str(cli("alert", "errors", "ids")))
     assert states(transitions(client, stream, "nested", 1)) == [("firing", "7")]
     wait_for("the text's key", lambda: ("firing", "text") in states(transitions(client, stream, "beats")))

@@ -88,10 +88,11 @@ def test_a_template_keeps_values_as_text(cli, stream, replace_worker, tmp_path):
         cli("alert", "delete", name, "--yes")
 
 
-def test_the_doctor_reports_a_receiver_that_is_too_slow(cluster, cli, stream, replace_worker):
+def test_the_doctor_reports_a_receiver_that_is_too_slow(cluster, cli, stream, replace_worker, tmp_path):
     def report():
         return subprocess.run(cluster.command("doctor"), capture_output=True, text=True, timeout=BOUND_S, check=False)
 
+    (tmp_path / "worker.toml").write_text('hosts = ["127.0.0.1"]')
     replace_worker()
     with webhook() as hook:
         hook.delay_s = 2

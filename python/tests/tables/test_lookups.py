@@ -129,7 +129,11 @@ def test_a_refused_row_deletes_nothing(cli, stream, warehouse):
     warehouse(f"CREATE TABLE guarded ({RANKING_COLUMNS}, CHECK (window_start < 100))")
     copy(cli, stream, warehouse, "guarded", *RANKING)
     count = 0
-    for records, start in (ranking(1, north=2), 1), (ranking(999, north=1), 1), (ranking(998, north=1) + ranking(2, north=2), 2):
+    for records, start in (
+        (ranking(1, north=2), 1),
+        (ranking(999, north=1), 1),
+        (ranking(998, north=1) + ranking(2, north=2), 2),
+    ):
         put(stream, records)
         count += len(records)
         expect_processed(cli, "guarded", count)
