@@ -144,7 +144,7 @@ async fn a_deleted_streams_space_comes_back() {
     create(&mut client, "s", 1).await;
     fill(&client, 40).await;
     let segments = |node: usize| cluster.node(node).groups().get(GROUP).unwrap().replica().log().segments().len();
-    assert!((0..3).all(|node| segments(node) > 4));
+    eventually("every replica to have the records", || (0..3).all(|node| segments(node) > 4).then_some(())).await;
     delete(&mut client, "s").await;
     eventually("the segments to be removed", || (0..3).all(|node| segments(node) <= 2).then_some(())).await;
     cluster.stop_all().await;
