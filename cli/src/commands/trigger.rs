@@ -8,7 +8,7 @@ use braid_pipeline::{Handler, Spec, Trigger};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation, Settings};
-use super::resource::secrets::Source;
+use super::resource::secrets::{SigningSecret, Source};
 use super::resource::{self, Verb};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
@@ -66,12 +66,8 @@ pub struct Flags {
     /// The environment variable with that token
     #[arg(long, value_name = "VARIABLE")]
     token_env: Option<String>,
-    /// A file with the secret that signs the webhook's requests by Standard Webhooks: whsec_BASE64, or two during a rotation
-    #[arg(long, value_name = "FILE", conflicts_with = "signing_secret_env")]
-    signing_secret_file: Option<PathBuf>,
-    /// The environment variable with that secret
-    #[arg(long, value_name = "VARIABLE")]
-    signing_secret_env: Option<String>,
+    #[command(flatten)]
+    signing_secret: SigningSecret,
     /// Pass only records that match a Lambda filter pattern; repeat it for alternatives. Replaces earlier filters
     #[arg(long, value_name = "PATTERN")]
     filter: Option<Vec<String>>,
@@ -146,7 +142,7 @@ impl Settings for Flags {
     fn apply(&self, spec: &mut Trigger) -> Result<(), Failure> {
         set(&mut spec.handler, &self.function.clone().map(Handler::Function));
         set(&mut spec.handler, &self.webhook.clone().map(Handler::Webhook));
-        let has_signing_secret = self.signing_secret_file.is_some() || self.signing_secret_env.is_some();
+        let has_signing_secret = self.signing_secret.is_given();
         spec.signed = matches!(spec.handler, Some(Handler::Webhook(_))) && (spec.signed || has_signing_secret);
         set(&mut spec.filters, &self.filter);
         set(&mut spec.batch_size, &self.batch_size);
@@ -161,9 +157,6 @@ impl Settings for Flags {
     }
 
     fn secrets(&self) -> Vec<Source<'_>> {
-        vec![
-            Source { stem: "token", file: &self.token_file, variable: &self.token_env },
-            Source { stem: "signing-secret", file: &self.signing_secret_file, variable: &self.signing_secret_env },
-        ]
+        vec![Source { stem: "token", file: &self.token_file, variable: &self.token_env }, self.signing_secret.source()]
     }
 }

@@ -11,7 +11,7 @@ use braid_pipeline::Alert;
 use braid_pipeline::trial::Outcome;
 
 use crate::commands::resource::edit::Settings;
-use crate::commands::resource::secrets::Source;
+use crate::commands::resource::secrets::{SigningSecret, Source};
 use crate::exit::Failure;
 use crate::output::terminal::escaped;
 use crate::output::{Format, note};
@@ -44,12 +44,8 @@ pub struct Flags {
     /// The environment variable with that token
     #[arg(long, value_name = "VARIABLE")]
     token_env: Option<String>,
-    /// A file with the secret (whsec_…) that signs a webhook's requests by Standard Webhooks
-    #[arg(long, value_name = "FILE", conflicts_with = "signing_secret_env")]
-    signing_secret_file: Option<PathBuf>,
-    /// The environment variable with that secret
-    #[arg(long, value_name = "VARIABLE")]
-    signing_secret_env: Option<String>,
+    #[command(flatten)]
+    signing_secret: SigningSecret,
 }
 
 // What `test` takes too. A doc comment would replace the command's help.
@@ -159,15 +155,12 @@ impl Settings for Flags {
         }
         spec.labels.extend(self.labels.iter().cloned());
         set(&mut spec.group_wait_ms, &self.group_wait);
-        spec.signed |= self.signing_secret_file.is_some() || self.signing_secret_env.is_some();
+        spec.signed |= self.signing_secret.is_given();
         Ok(())
     }
 
     fn secrets(&self) -> Vec<Source<'_>> {
-        vec![
-            Source { stem: "token", file: &self.token_file, variable: &self.token_env },
-            Source { stem: "signing-secret", file: &self.signing_secret_file, variable: &self.signing_secret_env },
-        ]
+        vec![Source { stem: "token", file: &self.token_file, variable: &self.token_env }, self.signing_secret.source()]
     }
 
     async fn resolve(&self, spec: &mut Alert, client: &Client, is_new: bool) -> Result<(), Failure> {

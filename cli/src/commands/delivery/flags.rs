@@ -8,7 +8,7 @@ use braid_client::Client;
 use braid_pipeline::Delivery;
 
 use crate::commands::resource::edit::{Settings, with_default_user};
-use crate::commands::resource::secrets::Source;
+use crate::commands::resource::secrets::{SigningSecret, Source};
 use crate::commands::resource::{copy, snapshot};
 use crate::commands::worker;
 use crate::exit::Failure;
@@ -43,12 +43,8 @@ struct SecretFlags {
     /// The environment variable with that key
     #[arg(long, value_name = "VARIABLE")]
     token_env: Option<String>,
-    /// A file with the secret that signs HTTP requests by Standard Webhooks: whsec_BASE64, or two during a rotation
-    #[arg(long, value_name = "FILE", conflicts_with = "signing_secret_env")]
-    signing_secret_file: Option<PathBuf>,
-    /// The environment variable with that secret
-    #[arg(long, value_name = "VARIABLE")]
-    signing_secret_env: Option<String>,
+    #[command(flatten)]
+    signing_secret: SigningSecret,
     /// A file with the catalog's OAuth credentials, CLIENT_ID:SECRET
     #[arg(long, value_name = "FILE", conflicts_with_all = ["oauth_env", "token_file", "token_env"])]
     oauth_file: Option<PathBuf>,
@@ -66,7 +62,7 @@ impl Settings for Flags {
     fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
         self.options.apply(spec)?;
         if let Some(http) = http(spec) {
-            http.signed |= self.secrets.signing_secret_file.is_some() || self.secrets.signing_secret_env.is_some();
+            http.signed |= self.secrets.signing_secret.is_given();
         }
         Ok(())
     }
@@ -88,7 +84,7 @@ impl Settings for Flags {
             Source { stem: "s3-key", file: &flags.s3_key_file, variable: &flags.s3_key_env },
             Source { stem: "password", file: &flags.password_file, variable: &flags.password_env },
             Source { stem: "token", file: &flags.token_file, variable: &flags.token_env },
-            Source { stem: "signing-secret", file: &flags.signing_secret_file, variable: &flags.signing_secret_env },
+            flags.signing_secret.source(),
             Source { stem: "oauth", file: &flags.oauth_file, variable: &flags.oauth_env },
         ]
     }

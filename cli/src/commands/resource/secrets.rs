@@ -25,6 +25,27 @@ pub struct Source<'a> {
     pub variable: &'a Option<String>,
 }
 
+// The flags of alerts, deliveries and triggers. A doc comment would replace the command's help.
+#[derive(clap::Args)]
+pub struct SigningSecret {
+    /// A file with the secret that signs HTTP requests by Standard Webhooks: whsec_BASE64, or two during a rotation
+    #[arg(long, value_name = "FILE", conflicts_with = "signing_secret_env")]
+    signing_secret_file: Option<PathBuf>,
+    /// The environment variable with that secret
+    #[arg(long, value_name = "VARIABLE")]
+    signing_secret_env: Option<String>,
+}
+
+impl SigningSecret {
+    pub fn is_given(&self) -> bool {
+        self.signing_secret_file.is_some() || self.signing_secret_env.is_some()
+    }
+
+    pub fn source(&self) -> Source<'_> {
+        Source { stem: "signing-secret", file: &self.signing_secret_file, variable: &self.signing_secret_env }
+    }
+}
+
 /// The secrets of a pair of flags; none for any other flag.
 pub fn names(stem: &str) -> &'static [&'static str] {
     FLAGS.iter().find(|(known, _)| *known == stem).map_or(&[], |(_, names)| names)
