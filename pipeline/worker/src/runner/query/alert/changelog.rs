@@ -25,8 +25,6 @@ pub struct Changelog<'a> {
     transitions: Output,
     pub errors: Output,
     has_changed: bool,
-    /// A pause may outlast the output's retention, so the last checkpoint does not wait with a snapshot.
-    pub is_closing: bool,
     /// Retention has removed the snapshot, so it is unknown which keys fired.
     pub is_incomplete: bool,
 }
@@ -44,7 +42,6 @@ impl<'a> Changelog<'a> {
             transitions: Output::open(client, "output", output_stream, &resource.uid).await?,
             errors: Output::open(client, "error", &resource.error_stream, &resource.uid).await?,
             has_changed: true,
-            is_closing: false,
             is_incomplete: false,
         };
         let start = Position::AtTimestamp(from_unix_ms(changelog.latest().start_ms(unix_ms(resource.created))));
@@ -76,14 +73,21 @@ impl<'a> Changelog<'a> {
     }
 
     /// Brings `progress` up to date for a checkpoint with this clock, and writes a snapshot if one is due.
-    pub async fn conclude(&mut self, progress: &mut AlertProgress, clock_ms: i64, now_ms: u64) -> Result<(), Stall> {
+    /// The last checkpoint does not put it off, because a pause may outlast the output's retention.
+    pub async fn conclude(
+        &mut self,
+        progress: &mut AlertProgress,
+        clock_ms: i64,
+        now_ms: u64,
+        is_last: bool,
+    ) -> Result<(), Stall> {
         let parts = block_in_place(|| {
             let mut latest = self.latest();
             latest.by_key.retain(|_, transition| transition.is_firing() || transition.time > clock_ms);
             progress.firing = latest.firing().count() as u64;
             let pause_ms = SNAPSHOT_MS_MIN + SNAPSHOT_MS_PER_KEY * latest.by_key.len() as u64;
             let age_ms = now_ms.saturating_sub(progress.snapshot_ms);
-            let is_due = age_ms >= SNAPSHOT_MS_MAX || self.has_changed && (self.is_closing || age_ms >= pause_ms);
+            let is_due = age_ms >= SNAPSHOT_MS_MAX || self.has_changed && (is_last || age_ms >= pause_ms);
             is_due.then(|| latest.snapshot(now_ms))
         });
         let Some(parts) = parts else { return Ok(()) };

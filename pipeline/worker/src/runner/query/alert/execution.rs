@@ -98,17 +98,14 @@ impl<'a> Execution<'a> {
         loop {
             let cut = tokio::select! {
                 biased;
-                () = &mut end => {
-                    self.changelog.is_closing = true;
-                    return self.store().await.map(drop);
-                }
+                () = &mut end => return self.store(true).await.map(drop),
                 cut = self.source.next_cut(&mut self.evaluator.state) => cut?,
             };
             self.step(cut).boxed().await?;
             let is_idle = self.totals() == (self.stored.borrow().counts, self.stored.borrow().results);
             let is_first = self.stored.borrow().closed_ms.is_none();
             let interval = if is_idle { IDLE_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
-            if (is_first || self.stored_at.elapsed() >= interval) && self.store().await? {
+            if (is_first || self.stored_at.elapsed() >= interval) && self.store(false).await? {
                 succeeded();
             }
         }
@@ -164,7 +161,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns false if it has not got as far as the last checkpoint, and so stores none.
-    async fn store(&mut self) -> Result<bool, Stall> {
+    async fn store(&mut self, is_last: bool) -> Result<bool, Stall> {
         let Candidate { resource, .. } = &self.runner.candidate;
         let mut checkpoint = self.evaluator.state.checkpoint();
         if checkpoint.frontier_ms <= self.resumed.frontier_ms.max(unix_ms(resource.created)) {
@@ -189,7 +186,7 @@ impl<'a> Execution<'a> {
         }
         self.progress.keys = self.evaluator.tracker.keys() as u64;
         self.progress.untracked += std::mem::take(&mut self.evaluator.tracker.untracked);
-        self.changelog.conclude(&mut self.progress, clock_ms, self.source.now_ms()).await?;
+        self.changelog.conclude(&mut self.progress, clock_ms, self.source.now_ms(), is_last).await?;
         self.shared.store(self.evaluator.state.columns.schemas(), false).await?;
         let progress = Progress { query: Some(checkpoint), alert: Some(self.progress), ..Progress::default() };
         leases::store(&self.runner.candidate, self.lease, self.stored, progress).await?;
