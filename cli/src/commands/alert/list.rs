@@ -68,7 +68,8 @@ fn print_keys(listed: &[Listed]) -> Result<(), Failure> {
         hidden += firing.len().saturating_sub(KEYS_SHOWN_MAX);
         for transition in firing.iter().take(KEYS_SHOWN_MAX) {
             let since = Transition::time_text(transition.since);
-            let (key, value) = (escaped(&transition.key_words()), escaped(&transition.value_words()));
+            let key = escaped(&transition.key_words());
+            let value = escaped(&transition.value_words());
             keys.add_row([&transition.alert, &key, &since, &value]);
         }
     }

@@ -87,7 +87,7 @@ impl Alert {
         self.silent_ms() + windows_ms + self.for_ms.max(self.resolve_after_ms) + REREAD_MARGIN_MS
     }
 
-    /// Whether the condition, the filter or the value has this name, or one that begins with it and a dot.
+    /// Whether the condition, the filter or the value mentions this field.
     pub fn computes_with(&self, name: &str) -> bool {
         [&self.when, &self.filter, &self.value].into_iter().any(|expression| names(expression, name))
     }

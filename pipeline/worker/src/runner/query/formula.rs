@@ -58,7 +58,7 @@ pub struct Formulas<'a> {
 }
 
 impl<'a> Formulas<'a> {
-    /// `time_fields` has one name for each stream. It is empty for a stream that goes by arrival time.
+    /// `time_fields` has each stream's time field, or an empty string if the stream uses arrival time.
     pub fn new(tree: &'a Value, sources: &Sources, time_fields: &[String], functions: &'a Functions) -> Formulas<'a> {
         let fields = time_fields.iter().map(|field| if field.is_empty() { "_arrival" } else { field.as_str() });
         let paths = fields.chain(["_time", "rowtime"]).map(|name| name.split('.').map(str::to_ascii_lowercase));

@@ -57,7 +57,7 @@ fn numbers(query: &Value, defined: &mut BTreeMap<Vec<String>, Numbers>) -> Resul
     }
 }
 
-/// A list of new names goes by position, which this module does not know.
+/// Refuses a list of column aliases: it renames by position, and this module tracks only names.
 fn keeping_names(columns: Numbers, new_names: &Value, node: &Value) -> Result<Numbers, Refused> {
     if columns.is_empty() || items(new_names).is_empty() { Ok(columns) } else { Err(refusal(node)) }
 }

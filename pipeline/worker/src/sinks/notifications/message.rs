@@ -74,7 +74,7 @@ impl Wording {
         })
     }
 
-    /// As Alertmanager's API takes it. `firing_end` is the end of one that fires.
+    /// An alert in the format of Alertmanager's API. `firing_end` is its `endsAt` while it fires.
     pub fn alert(&self, transition: &Transition, firing_end: &str) -> Value {
         let mut labels = self.labels.clone();
         labels.extend(transition.key.iter().map(|(field, value)| (label_name(field), value.clone())));

@@ -21,7 +21,8 @@ const FIND: &str = "
 impl PostgresSink {
     /// Begins a transaction in which both exist, as far as the spec asks for them.
     pub(super) async fn session(&self) -> Result<Session, Stall> {
-        let (creates, upserts) = (!self.spec.create_table.is_empty(), !self.upsert.key.is_empty());
+        let creates = !self.spec.create_table.is_empty();
+        let upserts = !self.upsert.key.is_empty();
         loop {
             let session = self.pool.begin().await?;
             if self.copy.is_some() {

@@ -79,7 +79,8 @@ fn query(sql: &str, window: Window) -> Query {
 fn lookback_case(seed: u64, rng: &mut TestRng, window: Window) -> Case {
     let lookback = pick(rng, &[10, 90]);
     let mut minutes = pick(rng, &[lookback / 2, lookback - 1, lookback, lookback, lookback + 1, 3 * lookback]);
-    let (interval, within) = (interval(rng, minutes), within(rng, minutes));
+    let interval = interval(rng, minutes);
+    let within = within(rng, minutes);
     let frame = format!("OVER (PARTITION BY k ORDER BY _time RANGE {interval} PRECEDING)");
     let by_key = "OVER (PARTITION BY k ORDER BY _time, id)";
     let sql = match seed % 8 {
@@ -123,7 +124,8 @@ fn window_case(seed: u64, rng: &mut TestRng, mut window: Window) -> Case {
     }
     let start = format!("date_trunc('{unit}', _time) - INTERVAL (back) {unit}");
     let windows = |table: &str| format!("(SELECT *, {start} AS window_start FROM {table}, range({overlap}) r(back))");
-    let (orders, payments) = (windows("s"), windows("pay"));
+    let orders = windows("s");
+    let payments = windows("pay");
     let counts = "SELECT window_start, count(*) AS n, sum(v) AS total FROM s GROUP BY ALL";
     let all_counts = counts.replace("FROM s", &format!("FROM {orders}"));
     let join = pick(rng, &["FULL JOIN", "RIGHT JOIN", "LEFT JOIN", "JOIN"]);
@@ -147,8 +149,12 @@ fn window_case(seed: u64, rng: &mut TestRng, mut window: Window) -> Case {
             format!("SELECT window_start, total FROM ({all_counts}) WHERE n > 2"),
         ),
         _ => {
-            let (calendar, time_field) = (Window::MONTH.into(), "window_start".into());
-            let months = Window { calendar, time_field, time_zone: window.time_zone.clone(), ..Window::default() };
+            let months = Window {
+                calendar: Window::MONTH.into(),
+                time_field: "window_start".into(),
+                time_zone: window.time_zone.clone(),
+                ..Window::default()
+            };
             let peaks = "max(n) AS peak, count(total) AS n";
             let month = "date_trunc('month', window_start) AS window_start";
             (

@@ -231,7 +231,8 @@ impl<'a> Upserter<'a> {
         {
             sent.push(column);
         }
-        let (table, input) = (&self.table.name, unnest(&sent));
+        let table = &self.table.name;
+        let input = unnest(&sent);
         let matches = join(&self.key, " AND ", |index| format!("target.{} = {}", self.name(index), self.value(index)));
         let assignments = join(assigned, ", ", |index| match statement {
             Statement::Upsert => format!("{0} = excluded.{0}", self.name(index)),

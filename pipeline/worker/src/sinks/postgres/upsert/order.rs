@@ -12,7 +12,7 @@ use crate::sinks::postgres::value::{Kind, Mismatch};
 
 /// Numbers and times both count billionths, so a column keeps its order when its type is widened.
 const SCALE: u8 = 9;
-/// An `i128` holds so many digits.
+/// The most decimal digits that always fit into an `i128`.
 const PRECISION: u8 = 38;
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
