@@ -154,7 +154,11 @@ impl ClusterFacts {
 fn needed_entries(group: &Group, stream: StreamId) -> usize {
     let known = Vec::from_iter(group.shards_of(stream).flat_map(|shard| group.producers_of(shard.id)));
     let names = BTreeSet::from_iter(known.iter().map(|run| &run.producer));
-    names.len() + known.iter().map(|run| run.areas.len()).sum::<usize>()
+    // Seed 841433777599: an area from before a split stays whole when one child leaves. The other child's next append
+    // leaves a remnant on each of its sides.
+    let children = group.shards_of(stream).filter(|shard| shard.parents.iter().any(Option::is_some)).count();
+    let remnants = 2 * children * names.len();
+    names.len() + known.iter().map(|run| run.areas.len()).sum::<usize>() + remnants
 }
 
 /// Checks that a group forgets silent producers and what it has lost. No run lasts long enough, so this trims a copy of it two years later.
