@@ -8,7 +8,8 @@ mod entry;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -80,7 +81,10 @@ impl Joiner {
         let Entry { time, stream, text, is_partial } = entry;
         let key = (file.log().as_os_str().to_owned(), stream);
         let empty = || Held { log: file.log().into(), target: file.target().into(), stream, record: None, line: None };
-        let mut held = self.take(&key).unwrap_or_else(empty);
+        let mut held = self.take(&key).unwrap_or_else(|| {
+            self.release_predecessors(joining, file.log(), &time, emit);
+            empty()
+        });
         let line =
             held.line.get_or_insert_with(|| Text { time: time.into(), modified_ns: u64::MAX, bytes: Vec::new() });
         line.append(&text[..text.len().min(LINE_BYTES_MAX.saturating_sub(line.bytes.len()))], file.modified_ns);
@@ -114,11 +118,44 @@ impl Joiner {
         }
     }
 
+    /// A restarted container writes a new log. The last text of its old one must not wait, and so come after this entry.
+    fn release_predecessors(&mut self, joining: &Joining, log: &Path, time: &str, emit: &mut impl FnMut(&Held, Text)) {
+        let Some(prefix) = container_prefix(log).filter(|_| !self.held.is_empty()) else { return };
+        let neighbors = self.held.range((OsStr::from_bytes(prefix).to_owned(), Stdio::Stdout)..);
+        let neighbors = neighbors.take_while(|((other, _), _)| other.as_bytes().starts_with(prefix));
+        let is_predecessor = |held: &Held| {
+            held.log != log.as_os_str()
+                && container_prefix(Path::new(&held.log)) == Some(prefix)
+                && held.texts().all(|text| text.time.as_str() <= time)
+        };
+        let due = Vec::from_iter(neighbors.filter(|(_, (held, _))| is_predecessor(held)).map(|(key, _)| key.clone()));
+        for key in due {
+            self.take(&key).expect("it is held").flush(joining, emit);
+        }
+    }
+
     fn take(&mut self, key: &(OsString, Stdio)) -> Option<Held> {
         let (held, _) = self.held.remove(key)?;
         self.held_bytes -= held.bytes();
         Some(held)
     }
+}
+
+/// What the paths of all of a container's logs begin with, in the kubelet's `NAMESPACE_POD_UID/CONTAINER/N.log` and
+/// `POD_NAMESPACE_CONTAINER-ID.log`.
+fn container_prefix(log: &Path) -> Option<&[u8]> {
+    const ID_BYTES: usize = 64;
+    let path = log.as_os_str().as_bytes();
+    let name = log.file_name()?.as_bytes();
+    let stem = name.strip_suffix(b".log")?;
+    let has_three_parts = |name: &[u8]| name.split(|byte| *byte == b'_').count() == 3;
+    let own = if stem.iter().all(u8::is_ascii_digit) {
+        has_three_parts(log.parent()?.parent()?.file_name()?.as_bytes()).then_some(name.len())
+    } else {
+        let (_, id) = stem.split_last_chunk::<ID_BYTES>()?;
+        (has_three_parts(stem) && id.iter().all(u8::is_ascii_hexdigit)).then_some(ID_BYTES + ".log".len())
+    };
+    Some(&path[..path.len() - own?])
 }
 
 impl Held {

@@ -81,3 +81,26 @@ fn text_beyond_the_limit_is_sent_early() {
     }
     assert_eq!((joiner.held_bytes, sent), (4_000_000, 6_000_000));
 }
+
+#[test]
+fn a_restarted_containers_first_line_follows_its_predecessors_last() {
+    let start = Some(StartPattern::Java(regex::Regex::new(r"\S").unwrap()));
+    let joining = Joining { start, ..Joining::default() };
+    let links = ["a", "b"].map(|digit| format!("/containers/web_shop_app-{}.log", digit.repeat(64)));
+    for (old, new, is_released) in [
+        ("/pods/shop_web_12/app/0.log", "/pods/shop_web_12/app/1.log", true),
+        (&links[0], &links[1], true),
+        ("/pods/shop_web_12/side/0.log", "/pods/shop_web_12/app/1.log", false),
+        ("/logs/app/0.log", "/logs/app/1.log", false),
+    ] {
+        let mut joiner = Joiner::new(Vec::new(), Instant::now());
+        let mut records = Vec::new();
+        for (log, line) in [(old, "1 stderr F last"), (new, "2 stdout F first")] {
+            let mut file = FileState::default();
+            file.rename(Path::new(log));
+            let entry = Entry::parse(line.as_bytes()).unwrap();
+            joiner.push(&joining, &file, entry, Instant::now(), &mut |_, text| records.push(text.bytes));
+        }
+        assert_eq!(records == [b"last"], is_released, "{old}");
+    }
+}
