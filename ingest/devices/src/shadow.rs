@@ -184,6 +184,9 @@ fn update(old: Shadow, body: &Object, now_s: u64) -> Result<(Option<Shadow>, Res
     }
     let mut new = Shadow { version: old.version + 1, deleted_s: None, ..old.clone() };
     merge(&mut new.state, &mut new.metadata, &patch, now_s);
+    // AWS keeps an empty object anywhere but at the top.
+    new.state.retain(|_, part| *part != json!({}));
+    new.metadata.retain(|name, _| new.state.contains_key(name));
     if json!(new.state).to_string().len() > STATE_BYTES_MAX {
         return Err((413, format!("The state exceeds the maximum size of {STATE_BYTES_MAX} bytes")));
     }
@@ -280,7 +283,7 @@ fn select(metadata: &Value, shape: &Value) -> Value {
 
 fn difference(desired: &Object, reported: &Value) -> Object {
     let differing = desired.iter().filter_map(|(name, wanted)| match (wanted, &reported[name]) {
-        (Value::Object(wanted), present) => Some(difference(wanted, present))
+        (Value::Object(wanted), present @ Value::Object(_)) => Some(difference(wanted, present))
             .filter(|inner| !inner.is_empty())
             .map(|inner| (name.clone(), inner.into())),
         // A device that is told 20 may report 20.0.
@@ -317,6 +320,17 @@ mod tests {
             call(shadow, "get", json!({}), 4).body["state"],
             json!({ "reported": { "a": { "b": 20.0, "c": [1] } } })
         );
+    }
+
+    #[test]
+    fn an_empty_object_counts_only_inside_of_a_part() {
+        let shadow = &mut None;
+        call(shadow, "update", json!({ "state": { "desired": {}, "reported": { "a": 1 } } }), 1);
+        assert_eq!(call(shadow, "get", json!({}), 2).body["state"], json!({ "reported": { "a": 1 } }));
+        let wanted = json!({ "a": {}, "d": {} });
+        let response = call(shadow, "update", json!({ "state": { "desired": wanted } }), 3);
+        assert_eq!(response.delta.unwrap()["state"], wanted);
+        assert_eq!(call(shadow, "update", json!({ "state": { "reported": wanted } }), 4).delta, None);
     }
 
     #[test]
