@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_devices::authority::Authority;
-use braid_devices::registry::{GatewayReport, LEASE, Registry, RegistryError};
+use braid_devices::registry::{GatewayReport, LEASE, Registry, RegistryError, Thing};
 use braid_devices::table::TableError;
 use braid_devices::tunnel::{self, LEASE_S, LIFETIME_MAX_S, Tunnel};
 use braid_devices::{new_uuid, now_s};
@@ -119,8 +119,14 @@ async fn open(registry: &Registry, args: OpenArgs, format: Format) -> Result<(),
     }
     let connector = Arc::new(unless_interrupted(Connector::new(registry, &args)).await?);
     let id = tunnel::id(&connector.secret);
-    let tunnel =
-        Tunnel { thing: args.thing, service: args.service, ends_s: now_s() + args.expires, renewed_s: now_s() };
+    let thing = unless_interrupted(async { Ok(registry.get::<Thing>(&args.thing).await?.document) }).await?;
+    let tunnel = Tunnel {
+        thing: args.thing,
+        thing_id: Some(thing.id()),
+        service: args.service,
+        ends_s: now_s() + args.expires,
+        renewed_s: now_s(),
+    };
     let serve = async {
         connector.connect(true).await?;
         let (mut opened, Tunnel { thing, service, ends_s, .. }) = (to_json(&id, &tunnel), &tunnel);

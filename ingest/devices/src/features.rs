@@ -17,7 +17,11 @@ const ADDED: &str = "nested-SELECT SELECT-VALUE empty-concat acos() asin() atan(
     bitor() bitxor() chr() cos() cosh() exp() indexof() ln() log() lpad() ltrim() md2() md5() mod() nanvl() \
     numbytes() parse_time() rand() regexp_replace() regexp_substr() remainder() rpad() rtrim() sha1() sha224() \
     sha256() sha384() sha512() sign() sin() sinh() sql_version() tan() tanh() thingname() time_to_epoch() transform() \
-    trunc()";
+    trunc() get_user_properties()";
+
+/// What jobs and policies may need of a gateway.
+pub const ABORT_FAILED: &str = "--abort-failed";
+pub const POLICY_CONDITIONS: &str = "policy-conditions";
 
 pub type Features = BTreeSet<String>;
 
@@ -27,7 +31,7 @@ pub fn unannounced() -> Features {
 
 /// Of this version.
 pub fn understood() -> Features {
-    ADDED.split_whitespace().map(str::to_owned).chain(unannounced()).collect()
+    ADDED.split_whitespace().chain([ABORT_FAILED, POLICY_CONDITIONS]).map(str::to_owned).chain(unannounced()).collect()
 }
 
 pub fn needed_by(spec: &RuleSpec) -> Features {

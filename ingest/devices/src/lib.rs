@@ -25,6 +25,7 @@ pub mod set_aside;
 pub mod shadow;
 pub mod sql;
 pub mod table;
+pub mod thing_id;
 pub mod topic;
 pub mod tunnel;
 pub mod x509;
@@ -40,6 +41,9 @@ pub fn new_uuid() -> String {
     braid_env::random::fill(&mut bytes);
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
-    let hex = data_encoding::HEXLOWER.encode(&bytes);
+    uuid_text(&data_encoding::HEXLOWER.encode(&bytes))
+}
+
+fn uuid_text(hex: &str) -> String {
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }

@@ -114,10 +114,12 @@ impl Registry {
             }
         }
         // The certificate comes last, so the next connect completes a registration that stops here.
-        if !self.table.get::<Thing>(&name).await?.is_some_and(|thing| thing.document.has_registered(&id)) {
+        let Some(thing) = self.table.get::<Thing>(&name).await?.filter(|thing| thing.document.has_registered(&id))
+        else {
             return Err(RegistryError::Refused(format!("the name {name} is taken, or was taken before")));
-        }
-        match self.create_certificate(&id, &Certificate::new(x509, Some(&name))).await {
+        };
+        let certificate = Certificate { thing_id: Some(thing.document.id()), ..Certificate::new(x509, Some(&name)) };
+        match self.create_certificate(&id, &certificate).await {
             Ok(()) | Err(TableError::Conflict) => Ok(name),
             Err(error) => Err(error.into()),
         }

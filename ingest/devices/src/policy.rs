@@ -1,13 +1,21 @@
 //! What a device may do: its own topics, or what an IoT policy allows.
 
+mod condition;
+mod pattern;
+#[cfg(test)]
+mod tests;
+mod variable;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use braid_aws::glob::{Token, matches_action, matches_tokens};
-use braid_aws::policy::{self as iam, Conditions, map_statements};
+use braid_aws::glob::matches_action;
+use braid_aws::policy::{self as iam, map_statements};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::condition::Condition;
+use self::pattern::Pattern;
 use crate::table::Document;
 use crate::topic::direct_to_rule;
 
@@ -52,10 +60,14 @@ pub enum Action {
     ListNamedShadowsForThing,
     GetRetainedMessage,
     ListRetainedMessages,
+    GetPendingJobExecutions,
+    StartNextPendingJobExecution,
+    DescribeJobExecution,
+    UpdateJobExecution,
 }
 
 /// Each action, with its name and the kind of its resources.
-const ACTIONS: [(Action, &str, &str); 11] = [
+const ACTIONS: [(Action, &str, &str); 15] = [
     (Action::Connect, "iot:Connect", "client"),
     (Action::Publish, "iot:Publish", "topic"),
     (Action::RetainPublish, "iot:RetainPublish", "topic"),
@@ -67,18 +79,57 @@ const ACTIONS: [(Action, &str, &str); 11] = [
     (Action::ListNamedShadowsForThing, "iot:ListNamedShadowsForThing", "thing"),
     (Action::GetRetainedMessage, "iot:GetRetainedMessage", "topic"),
     (Action::ListRetainedMessages, "iot:ListRetainedMessages", ""),
+    (Action::GetPendingJobExecutions, "iot:GetPendingJobExecutions", "thing"),
+    (Action::StartNextPendingJobExecution, "iot:StartNextPendingJobExecution", "thing"),
+    (Action::DescribeJobExecution, "iot:DescribeJobExecution", "thing"),
+    (Action::UpdateJobExecution, "iot:UpdateJobExecution", "thing"),
 ];
-/// Gateways of the release 0c94f23 don't know these.
-const LATER_ACTIONS: [Action; 2] = [Action::GetRetainedMessage, Action::ListRetainedMessages];
+
+/// The oldest gateways that can parse a policy. On older ones, it would grant nothing.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Dialect {
+    First,
+    /// From the release c9a1787e on: the actions on retained messages.
+    Retained,
+    /// Job actions, and most conditions and variables.
+    Conditions,
+}
+
+impl Action {
+    pub fn is_about_jobs(self) -> bool {
+        use Action::*;
+        matches!(
+            self,
+            GetPendingJobExecutions | StartNextPendingJobExecution | DescribeJobExecution | UpdateJobExecution
+        )
+    }
+
+    fn dialect(self) -> Dialect {
+        match self {
+            Action::GetRetainedMessage | Action::ListRetainedMessages => Dialect::Retained,
+            _ if self.is_about_jobs() => Dialect::Conditions,
+            _ => Dialect::First,
+        }
+    }
+}
 
 /// Who asks.
 pub struct Subject<'a> {
     pub thing: Option<&'a str>,
-    /// Of its certificate.
-    pub common_name: Option<&'a str>,
     pub attributes: &'a BTreeMap<String, String>,
+    pub certificate_id: Option<&'a str>,
+    /// The subject of its certificate, as pairs such as `CommonName` and `pump`. `None`: it has only the thing's name.
+    pub names: Option<&'a [(&'static str, String)]>,
     pub client_id: Option<&'a str>,
+    pub connect: &'a ConnectAttributes,
     pub address: IpAddr,
+}
+
+/// What an MQTT client has asked for in its CONNECT.
+#[derive(Default)]
+pub struct ConnectAttributes {
+    pub is_persistent: bool,
+    pub will_topic: Option<String>,
 }
 
 /// The rights of a thing without a policy. Its topics have its name as their second level.
@@ -113,22 +164,9 @@ pub struct Policy(Vec<Statement>);
 struct Statement {
     allows: bool,
     actions: Vec<Action>,
-    resources: Vec<Vec<Piece>>,
-    /// The condition `iot:Connection.Thing.IsAttached`.
-    is_attached: Option<bool>,
-    /// One of its patterns names only [`LATER_ACTIONS`].
-    has_later_actions: bool,
-}
-
-/// A part of a resource's pattern.
-#[derive(Debug)]
-enum Piece {
-    Glob(Token),
-    ClientId,
-    ThingName,
-    CommonName,
-    SourceIp,
-    Attribute(String),
+    resources: Vec<Pattern>,
+    conditions: Vec<Condition>,
+    dialect: Dialect,
 }
 
 impl Policy {
@@ -140,8 +178,8 @@ impl Policy {
         map_statements(document.statements, Statement::new).map(Policy)
     }
 
-    pub fn has_later_actions(&self) -> bool {
-        self.0.iter().any(|statement| statement.has_later_actions)
+    pub fn dialect(&self) -> Dialect {
+        self.0.iter().map(|statement| statement.dialect).max().unwrap_or(Dialect::First)
     }
 
     pub fn allows(&self, subject: &Subject, action: Action, resource: &str) -> bool {
@@ -159,97 +197,45 @@ impl Policy {
 
 impl Statement {
     fn new(statement: iam::Statement) -> Result<Statement, String> {
-        let (allows, arns) = (!statement.deny, statement.resources.patterns);
-        let (mut actions, mut has_later_actions) = (Vec::new(), false);
+        let allows = !statement.deny;
+        let arns = statement.resources.patterns;
+        let mut actions = Vec::new();
+        let mut dialect = Dialect::First;
         for pattern in &statement.actions.patterns {
-            let named = ACTIONS.iter().filter(|row| matches_action(pattern, row.1));
-            let before = actions.len();
-            actions.extend(named.map(|row| row.0));
-            has_later_actions |= actions[before..].iter().all(|action| LATER_ACTIONS.contains(action));
-            if actions.len() == before {
-                return Err(format!("{pattern:?} names none of the actions {}", ACTIONS.map(|row| row.1).join(", ")));
-            }
+            let named = named_actions(pattern)?;
+            dialect = dialect.max(named.iter().map(|action| action.dialect()).min().expect("it names one"));
+            actions.extend(named);
         }
         if let Some(arn) = arns.iter().find(|arn| !allows && arn.contains(":topic/") && arn.contains(['+', '#'])) {
             return Err(format!("{arn:?} would deny nothing: in a policy, + and # are plain text; use *"));
         }
-        let resources = arns.iter().map(|arn| parse_resource(arn)).collect::<Result<_, _>>()?;
-        let is_attached = statement.conditions.map(parse_condition).transpose()?;
-        Ok(Statement { allows, actions, resources, is_attached, has_later_actions })
+        let resources = arns.iter().map(|arn| Pattern::from_arn(arn)).collect::<Result<Vec<_>, _>>()?;
+        let conditions = statement.conditions.map(Condition::parse_all).transpose()?.unwrap_or_default();
+        let parts = resources.iter().map(Pattern::dialect).chain(conditions.iter().map(Condition::dialect));
+        let dialect = parts.fold(dialect, Dialect::max);
+        Ok(Statement { allows, actions, resources, conditions, dialect })
     }
 
     fn covers(&self, subject: &Subject, action: Action, resource: &str) -> bool {
-        let is_attached = subject.thing.is_some() && subject.thing == subject.client_id;
-        let matches = |pattern: &Vec<Piece>| {
-            self.expand(pattern, subject).is_some_and(|glob| matches_tokens(glob.into_iter(), resource.chars()))
-        };
+        // In an Allow, a variable with `+` or `#` would open other devices' topics.
+        let is_safe = |value: &str| !(self.allows && value.contains(['+', '#']));
         self.actions.contains(&action)
-            && self.is_attached.is_none_or(|wanted| wanted == is_attached)
-            && self.resources.iter().any(matches)
-    }
-
-    /// `None` if a variable has no value, or would allow an MQTT wildcard. Its `*` and `?` are plain text.
-    fn expand(&self, pattern: &[Piece], subject: &Subject) -> Option<Vec<Token>> {
-        let mut glob = Vec::new();
-        for piece in pattern {
-            let value = match piece {
-                Piece::Glob(part) => {
-                    glob.push(*part);
-                    continue;
-                }
-                Piece::ClientId => subject.client_id?.to_owned(),
-                Piece::ThingName => subject.thing?.to_owned(),
-                Piece::CommonName => subject.common_name?.to_owned(),
-                Piece::SourceIp => subject.address.to_string(),
-                Piece::Attribute(name) => subject.attributes.get(name)?.clone(),
-            };
-            if self.allows && value.contains(['+', '#']) {
-                return None;
-            }
-            glob.extend(value.chars().map(Token::Char));
-        }
-        Some(glob)
+            && self.conditions.iter().all(|condition| condition.holds(subject))
+            && self.resources.iter().any(|pattern| pattern.matches(subject, resource, is_safe))
     }
 }
 
-/// Drops the ARN's region and account: a cluster has one registry.
-fn parse_resource(arn: &str) -> Result<Vec<Piece>, String> {
-    let mut rest = match Vec::from_iter(arn.splitn(6, ':'))[..] {
-        ["*"] => "*",
-        ["arn", _, "iot", _, _, resource] => resource,
-        _ => return Err(format!("the resource {arn:?} is neither * nor arn:aws:iot:REGION:ACCOUNT:KIND/NAME")),
+/// AWS gives the job actions two prefixes.
+fn named_actions(pattern: &str) -> Result<Vec<Action>, String> {
+    let is_named = |action: Action, name: &str| {
+        matches_action(pattern, name)
+            || action.is_about_jobs() && matches_action(pattern, &name.replace("iot:", "iotjobsdata:"))
     };
-    let plain = |text: &str| Vec::from_iter(text.chars().map(|c| Piece::Glob(c.into())));
-    let mut pieces = Vec::new();
-    while let Some((before, after)) = rest.split_once("${") {
-        let (variable, after) = after.split_once('}').ok_or_else(|| format!("{arn:?} lacks a closing brace"))?;
-        let attribute = variable.strip_prefix("iot:Connection.Thing.Attributes[").and_then(|it| it.strip_suffix(']'));
-        pieces.extend(plain(before));
-        pieces.push(match (variable, attribute) {
-            (_, Some(name)) => Piece::Attribute(name.into()),
-            ("iot:ClientId", _) => Piece::ClientId,
-            ("iot:Connection.Thing.ThingName", _) => Piece::ThingName,
-            ("iot:Certificate.Subject.CommonName", _) => Piece::CommonName,
-            ("aws:SourceIp", _) => Piece::SourceIp,
-            ("*" | "?" | "$", _) => Piece::Glob(Token::Char(char::from(variable.as_bytes()[0]))),
-            _ => return Err(format!("the variable ${{{variable}}} is not supported")),
-        });
-        rest = after;
+    let named = Vec::from_iter(ACTIONS.iter().filter(|row| is_named(row.0, row.1)).map(|row| row.0));
+    if named.is_empty() {
+        return Err(format!("{pattern:?} names none of the actions {}", ACTIONS.map(|row| row.1).join(", ")));
     }
-    pieces.extend(plain(rest));
-    Ok(pieces)
-}
-
-fn parse_condition(conditions: Conditions) -> Result<bool, String> {
-    const KEY: &str = "iot:Connection.Thing.IsAttached";
-    only(conditions.keys(), &["Bool"])?;
-    only(conditions.values().flat_map(BTreeMap::keys), &[KEY])?;
-    let given = conditions.get("Bool").and_then(|keys| keys.get(KEY)).unwrap_or(&Value::Null);
-    match given.as_array().map_or(std::slice::from_ref(given), Vec::as_slice) {
-        [value] if *value == true || value == "true" => Ok(true),
-        [value] if *value == false || value == "false" => Ok(false),
-        _ => Err(format!("{KEY} must be true or false")),
-    }
+    Ok(named)
 }
 
 /// Drops `Version`, `Id` and `Sid`, in which stored policies may have any value. Refuses the elements that IoT lacks.
@@ -276,88 +262,11 @@ fn only<'a>(mut names: impl Iterator<Item = &'a String>, known: &[&str]) -> Resu
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn subject<'a>(attributes: &'a BTreeMap<String, String>, client_id: &'a str) -> Subject<'a> {
-        Subject {
-            thing: Some("pump"),
-            common_name: None,
-            attributes,
-            client_id: Some(client_id),
-            address: [10, 0, 0, 1].into(),
-        }
-    }
-
-    fn policy(statements: Value) -> Result<Policy, String> {
-        Policy::parse(&json!({ "Version": "2012-10-17", "Statement": statements }).to_string())
-    }
-
-    #[test]
-    fn a_thing_owns_only_what_has_its_name() {
-        let none = BTreeMap::new();
-        let pump = subject(&none, "pump");
-        for own in ["farm/pump", "+/pump/#", "$aws/things/pump/shadow/#", "$aws/rules/r/farm/pump/t"] {
-            assert!(owns(&pump, Action::Subscribe, own), "{own}");
-        }
-        let others =
-            ["pump/x", "farm/pump2", "farm/+/t", "#", "$aws/things/pump2/shadow/get", "$aws/things/+/shadow/#"];
-        for other in others.into_iter().chain(["$aws/rules/pump/farm/other", "$braid/pump", "$aws/rules/r/$aws/pump"]) {
-            assert!(!owns(&pump, Action::Subscribe, other), "{other}");
-        }
-        assert!(owns(&pump, Action::Connect, "pump.cli") && !owns(&pump, Action::Connect, "pump-2"));
-    }
-
-    #[test]
-    fn variables_are_plain_text_and_a_deny_wins() {
-        let arn = |resource| format!("arn:aws:iot:eu-west-1:123456789012:{resource}");
-        let own = [arn("topic*/d/${iot:ClientId}/*"), arn("topicfilter/site/${iot:Connection.Thing.Attributes[site]}")];
-        let policy = policy(json!([
-            { "Effect": "Allow", "Action": ["iot:Sub*", "iot:Publish"], "Resource": own },
-            { "Effect": "Deny", "Action": "iot:*", "Resource": arn("topic/*/secre?") },
-        ]))
-        .unwrap();
-        let allows = |site: &str, client_id, action, resource| {
-            policy.allows(&subject(&BTreeMap::from([("site".into(), site.into())]), client_id), action, resource)
-        };
-        assert!(allows("", "a", Action::Publish, "d/a/x/y") && allows("n", "a", Action::Subscribe, "site/n"));
-        assert!(!allows("", "a", Action::Publish, "d/a/secret") && !allows("", "a", Action::Receive, "d/a/x"));
-        assert!(!allows("", "+", Action::Subscribe, "d/+/x") && !allows("", "*", Action::Publish, "d/b/x"));
-        assert!(!allows("#", "a", Action::Subscribe, "site/#"));
-    }
-
-    #[test]
-    fn a_deny_with_an_mqtt_wildcard_is_refused() {
-        let deny = |resource| {
-            policy(json!({ "Effect": "Deny", "Action": "iot:*", "Resource": format!("arn:aws:iot:*:*:{resource}") }))
-        };
-        assert!(deny("topic/farm/#").is_err_and(|why| why.contains("use *")));
-        assert!(deny("topicfilter/farm/#").is_ok());
-    }
-
-    #[test]
-    fn all_versions_accept_the_same_policies() {
-        let statement = json!({ "Sid": 1, "Effect": "Allow", "Action": [], "Resource": "*" });
-        assert!(Policy::parse(&json!({ "Version": 2024, "Id": [], "Statement": statement }).to_string()).is_ok());
-        for (element, value) in [("NotAction", json!(null)), ("Principal", json!("*")), ("Condition", json!({}))] {
-            let mut statement = statement.clone();
-            statement[element] = value;
-            assert!(policy(statement).is_err(), "{element}");
-        }
-    }
-
-    #[test]
-    fn a_condition_is_applied_or_refused() {
-        let with = |condition| {
-            policy(json!({ "Effect": "Allow", "Action": "iot:*", "Resource": "*", "Condition": condition }))
-        };
-        let attached = with(json!({ "Bool": { "iot:Connection.Thing.IsAttached": ["true"] } })).unwrap();
-        let none = BTreeMap::new();
-        assert!(attached.allows(&subject(&none, "pump"), Action::Connect, "pump"));
-        assert!(!attached.allows(&subject(&none, "other"), Action::Connect, "other"));
-        assert!(with(json!({ "StringLike": {} })).unwrap_err().contains("\"StringLike\" is not supported"));
+/// The part of an ARN behind its account. A cluster has one registry, so the region and the account don't count.
+fn without_account(arn: &str) -> Result<&str, String> {
+    match Vec::from_iter(arn.splitn(6, ':'))[..] {
+        ["*"] => Ok("*"),
+        ["arn", _, "iot", _, _, resource] => Ok(resource),
+        _ => Err(format!("the resource {arn:?} is neither * nor arn:aws:iot:REGION:ACCOUNT:KIND/NAME")),
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a change that gateways must obey is followed by a new revision. A gateway takes no
 //! message on a revision that it read more than [`LEASE`] ago, so the change is in force everywhere after that time.
 
+mod deletion;
 mod policies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,12 +18,11 @@ use ts_rs::TS;
 use crate::authority::Authority;
 use crate::credentials::{CredentialChange, Credentials};
 use crate::features::{self, Features};
-use crate::retained::{self, Usage};
 use crate::rule::{Rule, RulePayload, RuleSpec};
 use crate::shadow::Shadow;
 use crate::table::{Document, Layout, Listing, Revision, Stored, Table, TableError, Tag, Write};
+use crate::thing_id::ThingId;
 use crate::topic::check_name;
-use crate::tunnel::LineLocation;
 
 /// The stream that carries messages between gateways, and queues them for persistent sessions.
 pub const BUS: &str = "braid-mqtt";
@@ -41,6 +41,9 @@ pub struct Thing {
     pub credentials: Credentials,
     #[serde(rename = "created")]
     pub created_s: u64,
+    /// See [`Thing::id`].
+    #[serde(default, rename = "id", skip_serializing_if = "Option::is_none")]
+    pub random_id: Option<ThingId>,
     #[serde(rename = "seen")]
     pub seen_s: Option<u64>,
     /// `None`: its own topics.
@@ -78,6 +81,7 @@ impl Thing {
 
     pub fn to_json(&self, name: &str) -> Value {
         let mut json = json!(self.summary(name));
+        json["id"] = json!(self.id().to_uuid(name));
         json["certificate_ids"] = json!(self.certificates());
         json["has_password"] = json!(self.password().is_some());
         json
@@ -315,7 +319,9 @@ impl Registry {
 
     pub async fn create_thing(&self, name: &str, change: &ThingChange) -> Result<(), RegistryError> {
         check_name(name).map_err(RegistryError::Invalid)?;
-        let thing = self.changed(Thing { created_s: crate::now_s(), ..Thing::default() }, change).await?;
+        // The release 0c94f23 would drop the id from the lease table's item.
+        let random_id = (self.table.layout().await? == Layout::Partitioned).then(ThingId::random);
+        let thing = self.changed(Thing { created_s: crate::now_s(), random_id, ..Thing::default() }, change).await?;
         // No announcement: gateways look a thing up when it connects.
         let writes = [Write::put(name, &thing).if_still(None)].into_iter().chain(watch(name, change));
         self.table.write(writes).await.map_err(|error| exists(error, Thing::KIND, name))
@@ -346,46 +352,24 @@ impl Registry {
 
     /// Fails while a gateway of the release 0c94f23 runs.
     async fn refuse_old_gateways(&self, harm: &str) -> Result<(), RegistryError> {
-        match self.list::<GatewayReport>().await?.iter().find(|gateway| gateway.document.features.is_none()) {
+        self.require_of_gateways(|gateway| gateway.features.is_some(), harm).await
+    }
+
+    /// Fails while a gateway runs that lacks one of the [`features`].
+    pub async fn require_feature(&self, feature: &str, harm: &str) -> Result<(), RegistryError> {
+        let has_it = |gateway: &GatewayReport| gateway.features.as_ref().is_some_and(|all| all.contains(feature));
+        self.require_of_gateways(has_it, harm).await
+    }
+
+    async fn require_of_gateways(
+        &self,
+        is_fit: impl Fn(&GatewayReport) -> bool,
+        harm: &str,
+    ) -> Result<(), RegistryError> {
+        match self.list::<GatewayReport>().await?.iter().find(|gateway| !is_fit(&gateway.document)) {
             Some(old) => Err(RegistryError::Refused(format!("{} {harm}; upgrade or stop it first", old.title()))),
             None => Ok(()),
         }
-    }
-
-    /// Deletes its shadows, sessions and retained messages too. It is revoked first, so that it stores no new ones.
-    pub async fn delete_thing(&self, name: &str) -> Result<(), RegistryError> {
-        self.require::<Thing>(name).await?;
-        self.retire_name(name).await?;
-        let revoke = ThingChange {
-            credentials: vec![CredentialChange::Revoke],
-            silent_after_s: Some(None),
-            ..ThingChange::default()
-        };
-        match self.update_thing(name, &revoke).await {
-            // It is unreadable, or the table has no room.
-            Err(RegistryError::Table(TableError::Refused(_))) => {
-                self.announce([Write::delete(Thing::KIND, name)].into_iter().chain(watch(name, &revoke))).await?;
-            }
-            revoked => revoked?,
-        }
-        let owned = self.table.get::<Owned>(name).await?.map(|stored| stored.document).unwrap_or_default();
-        for (kind, item) in &owned.0 {
-            self.table.write([Write::delete(kind, item)]).await?;
-        }
-        self.delete_lwm2m_items(name).await?;
-        let usage = self.table.list::<Usage>(&format!("{name}/")).await?;
-        let topics = usage.iter().map(|usage| &usage.name[name.len() + 1..]).filter(|topic| !topic.is_empty());
-        let messages = Vec::from_iter(topics.map(|topic| Write::delete(retained::KIND, &retained::name(topic))));
-        let costs = Vec::from_iter(usage.iter().map(|usage| Write::delete(Usage::KIND, &usage.name)));
-        self.table.write_many(messages).await?;
-        self.table.write_many(costs).await?;
-        self.table.delete_executions(name).await?;
-        // An older version may have left a thing of this name in the lease table.
-        self.table.with_layout(Layout::Single).write([Write::delete(Thing::KIND, name)]).await?;
-        Ok(self
-            .table
-            .write([LineLocation::KIND, Owned::KIND, Thing::KIND].map(|kind| Write::delete(kind, name)))
-            .await?)
     }
 
     pub async fn put_rule(&self, name: &str, spec: &RuleSpec, replace: bool) -> Result<(), RegistryError> {
@@ -447,6 +431,8 @@ mod tests {
     use super::*;
     use crate::certificate::Certificate;
     use crate::policy::PolicyText;
+    use crate::retained::Usage;
+    use crate::tunnel::LineLocation;
 
     #[test]
     fn stored_documents_keep_their_form() {
@@ -455,6 +441,11 @@ mod tests {
         }
         golden::<Thing>(r#"{"cert":"ab","created":1,"seen":2,"policy":"p","attributes":{"a":"b"}}"#);
         golden::<Thing>(r#"{"cert":null,"created":1,"seen":null}"#);
+        golden::<Thing>(r#"{"cert":null,"created":1,"id":4503599627370497,"seen":null}"#);
+        golden::<crate::tunnel::Tunnel>(r#"{"thing":"t","thing_id":3,"service":"ssh","ends_s":2,"renewed_s":1}"#);
+        golden::<Certificate>(
+            r#"{"pem":"c","common_name":"n","status":"ACTIVE","created_s":1,"thing":"t","thing_id":2,"policies":null}"#,
+        );
         golden::<Watch>(r#"{"silent_after_s":60,"reported_s":null}"#);
         golden::<crate::tunnel::Tunnel>(r#"{"thing":"t","service":"ssh","ends_s":2,"renewed_s":1}"#);
         golden::<LineLocation>(r#"{"gateway":"g","address":"h:1","fingerprint":"f"}"#);

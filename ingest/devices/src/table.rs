@@ -67,6 +67,11 @@ pub struct Stored<D> {
 }
 
 impl<D> Stored<D> {
+    /// The user whose right a node has checked for this item, if it has noted one.
+    pub fn author(&self) -> Option<&str> {
+        self.unknown_attributes.get(braid_stream::tables::devices::AUTHOR)?["S"].as_str()
+    }
+
     /// See [`Write::with_attachment`].
     pub fn attachment(&self) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.unknown_attributes.get("b")?["B"].as_str()?).ok()

@@ -76,8 +76,17 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
-/// The FILTER of a shared subscription, `$share/GROUP/FILTER`. `None` if it is not one, or is malformed.
+/// Whether it is meant as a shared subscription. It may be malformed.
+pub fn is_shared(subscription: &str) -> bool {
+    subscription.starts_with("$share/") || subscription.starts_with("$queue/")
+}
+
+/// The FILTER of a shared subscription: `$share/GROUP/FILTER`, or EMQX's `$queue/FILTER`. `None` if it is not one, or is
+/// malformed.
 pub fn shared_filter(subscription: &str) -> Option<&str> {
+    if let Some(filter) = subscription.strip_prefix("$queue/") {
+        return (!filter.is_empty()).then_some(filter);
+    }
     let (group, filter) = subscription.strip_prefix("$share/")?.split_once('/')?;
     (!group.is_empty() && group != "+" && !filter.is_empty()).then_some(filter)
 }

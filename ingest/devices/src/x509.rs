@@ -14,6 +14,22 @@ use crate::authority::{KeyType, fingerprint};
 /// Twice what a certificate with an RSA key of 8,192 bits needs.
 const DER_BYTES_MAX: usize = 4 << 10;
 const CERTIFICATE: &str = "CERTIFICATE";
+/// The attributes of a subject that policies can test, each with its name in AWS's policies and its object identifier.
+pub const NAME_ATTRIBUTES: [(&str, &str); 13] = [
+    ("CommonName", "2.5.4.3"),
+    ("Surname", "2.5.4.4"),
+    ("SerialNumber", "2.5.4.5"),
+    ("Country", "2.5.4.6"),
+    ("State", "2.5.4.8"),
+    ("Organization", "2.5.4.10"),
+    ("OrganizationalUnit", "2.5.4.11"),
+    ("Title", "2.5.4.12"),
+    ("GivenName", "2.5.4.42"),
+    ("Initials", "2.5.4.43"),
+    ("GenerationQualifier", "2.5.4.44"),
+    ("DistinguishedNameQualifier", "2.5.4.46"),
+    ("Pseudonym", "2.5.4.65"),
+];
 
 /// A well-formed certificate with a supported key.
 #[derive(Clone)]
@@ -54,6 +70,18 @@ impl X509 {
         common_name(self.parsed().subject())
     }
 
+    /// The [`NAME_ATTRIBUTES`] of its subject, in order. A value that is not text is empty, so that a test of all values fails.
+    pub fn names(&self) -> Vec<(&'static str, String)> {
+        let mut names = Vec::new();
+        for attribute in self.parsed().subject().iter_attributes() {
+            let id = attribute.attr_type().to_id_string();
+            if let Some((name, _)) = NAME_ATTRIBUTES.iter().find(|(_, known)| *known == id) {
+                names.push((*name, attribute.as_str().unwrap_or_default().to_owned()));
+            }
+        }
+        names
+    }
+
     /// The common name, if the subject has nothing else.
     pub fn bare_name(&self) -> Option<String> {
         self.common_name().filter(|_| self.parsed().subject().iter_attributes().count() == 1)
@@ -63,6 +91,12 @@ impl X509 {
     pub fn is_ca(&self) -> bool {
         let parsed = self.parsed();
         parsed.is_ca() || parsed.version().0 == 0 && parsed.subject() == parsed.issuer()
+    }
+
+    /// Its first and last second, in Unix time.
+    pub fn validity_s(&self) -> (i64, i64) {
+        let dates = self.parsed().validity().clone();
+        (dates.not_before.timestamp(), dates.not_after.timestamp())
     }
 
     pub fn check_dates(&self) -> Result<(), String> {

@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::info;
 
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::message::Message;
 use crate::principal::{Credential, Principal};
@@ -31,20 +32,32 @@ const STORED: &str = "200\n";
 
 /// Returns when the message is stored.
 pub async fn submit(gateway: &Arc<Gateway>, sender: &Principal, protocol: &str, body: &[u8]) -> Result<(), Refusal> {
-    let payloads = serde_json::from_slice::<Value>(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body));
     let envelope = json!({
         "sourceProtocol": protocol,
         "sourceIp": sender.address.to_string(),
         "thingName": sender.thing(),
         "timestamp": wall_ms(),
-        "payloads": payloads.unwrap_or_else(|_| json!({ "payload": BASE64_STANDARD.encode(body) })),
+        "payloads": payloads(body),
     });
     let name = sender.thing().map_or_else(|| sender.address.to_string(), str::to_owned);
     let message = Message::new(format!("$braid/funnel/{protocol}/{name}"), envelope.to_string());
     let message = Message { thing: sender.thing().map(str::to_owned), ..message };
-    let result = router::emit(gateway, sender.identity(), message, Sender::Refusable).await;
+    let store = async {
+        let identity = sender.authorize(&*gateway.rights().await?, Way::Funnel, &message.topic)?;
+        router::emit(gateway, identity, message, Sender::Refusable).await
+    };
+    let result = store.await;
     router::count(&result);
     result.inspect_err(|refusal| info!("a message from {name} over {protocol} is not stored: {refusal}"))
+}
+
+/// The body's JSON, or else its bytes. `12e4` is a device's hexadecimal, though JSON would read it as 120000.
+fn payloads(body: &[u8]) -> Value {
+    let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    match serde_json::from_slice::<Value>(text) {
+        Ok(json) if !(json.is_f64() && text.trim_ascii().iter().all(u8::is_ascii_hexdigit)) => json,
+        _ => json!({ "payload": BASE64_STANDARD.encode(body) }),
+    }
 }
 
 fn anonymous(address: IpAddr) -> Principal {
@@ -95,5 +108,16 @@ pub async fn serve_datagrams(gateway: Arc<Gateway>, socket: UdpSocket) -> Infall
             }
             drop(slot);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hexadecimal_is_not_read_as_an_exponent() {
+        assert_eq!(payloads(b"12e4\n"), json!({ "payload": "MTJlNAo=" }));
+        assert_eq!([payloads(b"124"), payloads(b"1.2e4")], [json!(124), json!(12_000.0)]);
     }
 }

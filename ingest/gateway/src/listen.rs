@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use crate::gateway::Gateway;
 use crate::principal::Credential;
 use crate::tls::{Acceptor, Identity};
-use crate::{Fatal, funnel, http, mqtt, presence, tunnel};
+use crate::{Fatal, drops, funnel, http, mqtt, presence, tunnel};
 
 /// A fleet reconnects at once when a gateway dies.
 const BACKLOG: u32 = 4_096;
@@ -63,6 +63,7 @@ pub async fn serve(
     if let Some(address) = config.udp_listen {
         let socket = UdpSocket::bind(address).await.map_err(|error| format!("udp_listen {address}: {error}"))?;
         info!("udp_listen: {}", socket.local_addr()?);
+        loops.push(drops::watch_socket(&socket).boxed());
         loops.push(funnel::serve_datagrams(gateway.clone(), socket).boxed());
     }
     loops.append(&mut crate::lwm2m::open(gateway, authority).await?);

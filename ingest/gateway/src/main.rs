@@ -5,16 +5,19 @@
 //!                            ├────▶ retained; stored: shadows
 //!                            └────▶ bus/ ─▶ hub/ of each subscriber's gateway ─▶ session/, mqtt/ ─▶ subscribers
 //! ```
-//! Start with `router.rs`, which decides when a message is acknowledged. ADR 24 and ADR 36 have the design.
+//! Start with `router.rs`, which decides when a message is acknowledged, and `access.rs`, which decides who may do what.
+//! ADR 24 and ADR 36 have the design.
 
 // Nested futures exceed the default in optimized builds first, which the tests would not show.
 #![recursion_limit = "256"]
 // The gateway never runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
+mod access;
 mod bus;
 mod checks;
 mod config;
+mod drops;
 mod first_call;
 mod funnel;
 mod gateway;

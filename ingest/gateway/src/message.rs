@@ -82,13 +82,24 @@ pub struct Envelope {
     pub id: Option<u64>,
     /// The shared subscription for which the session gets it.
     pub group: Option<String>,
-    /// The addresses and positions of copies that were written while the session moved.
+    /// The addresses and positions of copies that were written while the session moved. With a group, it has instead the
+    /// sessions that [can't take it](Envelope::refused_by).
     pub earlier: Vec<(u64, SequenceNumber)>,
 }
 
 impl Envelope {
     pub fn new(message: Arc<Message>) -> Envelope {
         Envelope { message, id: None, group: None, earlier: Vec::new() }
+    }
+
+    /// Keeps a group's message from this member. No segment reaches the position, so no version takes it for a copy's.
+    pub fn refused_by(mut self, session: u64) -> Envelope {
+        self.earlier.push((session, SequenceNumber::beginning(u64::MAX, u32::MAX)));
+        self
+    }
+
+    pub fn is_refused_by(&self, session: u64) -> bool {
+        self.earlier.iter().any(|(refuser, _)| *refuser == session)
     }
 }
 
@@ -124,6 +135,10 @@ pub enum Frame {
     Envelope {
         to: Vec<u64>,
         envelope: Envelope,
+    },
+    /// A member of shared subscriptions does not keep up. It says so again for as long as that lasts.
+    Busy {
+        session: u64,
     },
 }
 
@@ -189,7 +204,7 @@ mod tests {
             ends_ms: 6,
             will_due_ms: Some(7),
         };
-        let golden: [(Frame, &[u8]); 7] = [
+        let golden: [(Frame, &[u8]); 8] = [
             (Frame::Start, b"\0"),
             (
                 Frame::Message(message.into()),
@@ -198,6 +213,7 @@ mod tests {
             (Frame::Claim { client_id: "C".into(), link: 7, rival: "R".into() }, b"\x02\x01C\x07\x01R"),
             (Frame::Takeover { client_id: "C".into(), rivals: ["R".into()].into() }, b"\x03\x01C\x01\x01R"),
             (Frame::Heard { thing: "T".into() }, b"\x04\x01T"),
+            (Frame::Busy { session: 7 }, b"\x0a\x07"),
             (Frame::Routes(vec![route]), b"\x08\x01\x01\x02\x01C\x02\x01\x01G\x03\x04\x05\x01\x01#\x06\x01\x07"),
             (
                 Frame::Envelope { to: vec![7], envelope },

@@ -12,9 +12,9 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+use crate::access::Identity;
 use crate::gateway::Gateway;
 use crate::message::Message;
-use crate::principal::Identity;
 use crate::refusal::Refusal;
 use crate::router::{self, Sender};
 
@@ -170,7 +170,7 @@ async fn report(gateway: &Arc<Gateway>, name: &str, heard_s: Option<u64>) -> Res
         "timestamp": wall_ms(),
     });
     let message = Message::new(format!("$braid/events/silent/{name}"), event.to_string());
-    let emitted = router::emit(gateway, Identity::default(), message, Sender::Refusable).await;
+    let emitted = router::emit(gateway, Identity::GATEWAY, message, Sender::Refusable).await;
     if emitted.is_err() {
         let release =
             |watch: Option<Watch>| (watch.map(|watch| Watch { reported_s: unreported.reported_s, ..watch }), ());

@@ -10,7 +10,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use braid_client::PutRecord;
-use braid_devices::policy::Action;
 use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, error_document};
 use braid_devices::set_aside::{NO_SUCH_RULE, NOT_RETAINED};
 use braid_devices::shadow::{Request, Response};
@@ -22,10 +21,11 @@ use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
 use tokio::time::timeout;
 
+use crate::access::{self, Identity, Way};
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
 use crate::message::{Envelope, Frame, Message};
-use crate::principal::{Identity, Principal};
+use crate::principal::Principal;
 use crate::qos2::Staged;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
@@ -67,27 +67,36 @@ pub struct Route {
     path: String,
 }
 
-/// Publishes a client's message. A refusal comes through the receipt too.
+/// What has become of a client's message.
+pub struct Published {
+    /// A refusal comes through it too.
+    pub receipt: Receipt,
+    /// If it was a job's request. The response is on its way to the subscribers already.
+    pub response: Option<Arc<Message>>,
+}
+
 pub async fn publish(
     gateway: &Arc<Gateway>,
     principal: &Principal,
     mut message: Message,
     sender: Sender,
     staged: Option<Arc<Staged>>,
-) -> Receipt {
+) -> Published {
     message.thing = principal.thing().map(str::to_owned);
     message.client_id = principal.client_id.clone();
+    let mut response = None;
     let submit = async {
-        let route = Route { staged, ..Route::new(gateway, principal.identity(), sender).await? };
-        admit(&route.rights, principal, &message)?;
-        if let Some(request) = jobs::topics::request(&message.topic) {
-            return Box::pin(jobs::topics::respond(gateway, request, &message)).await;
+        let rights = gateway.rights().await?;
+        let identity = admit(&rights, principal, &message)?;
+        if let Some(operation) = jobs::topics::request(&message.topic) {
+            let made = Box::pin(jobs::topics::respond(gateway, principal, operation, &message)).await?;
+            return Ok(jobs::topics::send(gateway, response.insert(made).clone()));
         }
-        route.submit(message).await
+        Route { staged, ..Route::new(gateway, rights, identity, sender) }.submit(message).await
     };
     let late = || Refusal::Unavailable("the cluster takes records too slowly".into());
     let submitted = timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or_else(|_| Err(late()));
-    async { submitted?.await }.inspect(count).boxed()
+    Published { receipt: async { submitted?.await }.inspect(count).boxed(), response }
 }
 
 /// Publishes a message that the gateway has made, and waits until it is stored.
@@ -97,7 +106,7 @@ pub async fn emit(
     message: Message,
     sender: Sender,
 ) -> Result<(), Refusal> {
-    Route::new(gateway, identity, sender).await?.submit(message).await?.await
+    Route::new(gateway, gateway.rights().await?, identity, sender).submit(message).await?.await
 }
 
 pub fn count(result: &Result<(), Refusal>) {
@@ -110,12 +119,12 @@ pub fn count(result: &Result<(), Refusal>) {
 }
 
 /// Whether this client may publish this message.
-pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Result<(), Refusal> {
+pub fn admit<'a>(rights: &Rights, principal: &'a Principal, message: &Message) -> Result<Identity<'a>, Refusal> {
     let topic = message.topic.as_str();
     check_topic(topic).map_err(Refusal::Invalid)?;
-    principal.authorize(rights, Action::Publish, topic)?;
+    let identity = principal.authorize(rights, Way::Publish, topic)?;
     if message.retain {
-        principal.authorize(rights, Action::RetainPublish, topic)?;
+        principal.authorize(rights, Way::Retain, topic)?;
     }
     let is_request = direct_to_rule(topic).is_some()
         || Request::from_topic(topic).is_some()
@@ -135,23 +144,22 @@ pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Resul
             return Err(Refusal::Invalid(format!("{bytes} bytes of {what}; the limit is {max}")));
         }
     }
-    Ok(())
+    Ok(identity)
 }
 
 impl Route {
-    pub async fn new(gateway: &Arc<Gateway>, identity: Identity<'_>, sender: Sender) -> Result<Route, Refusal> {
-        let rights = gateway.rights().await?;
-        Ok(Route {
+    pub fn new(gateway: &Arc<Gateway>, rights: Arc<Rights>, identity: Identity<'_>, sender: Sender) -> Route {
+        Route {
             gateway: gateway.clone(),
             rights,
-            principal: identity.principal.into(),
-            thing: identity.thing.map(Arc::from),
+            principal: identity.principal().into(),
+            thing: identity.thing().map(Arc::from),
             sender,
             received_ms: wall_ms(),
             hops: 0,
             staged: None,
             path: String::new(),
-        })
+        }
     }
 
     /// Boxed, because republishing makes it recursive.
@@ -262,6 +270,7 @@ impl Route {
         let mut input =
             Input::new(topic, &message.payload, message.client_id.as_deref(), &self.principal, self.received_ms);
         input.thing = self.thing.as_deref();
+        input.user_properties = &message.properties.user;
         input
     }
 
@@ -317,10 +326,8 @@ impl Route {
                 (Some(staged), record) => Box::pin(staged.append(&self.gateway.writers, path, &stream, record)).await,
                 (None, record) => Ok(self.gateway.producers.append(&stream, record).await?.map_ok(drop).boxed()),
             },
-            Effect::Republish { topic, .. } if braid_devices::jobs::split_topic(&topic).is_some() => {
-                Err(Refusal::Denied(format!("the topic {topic:?} is reserved for jobs")))
-            }
             Effect::Republish { topic, data } => {
+                access::authorize_republish(&topic)?;
                 Route { path, ..self.next_hop()? }.submit(Message::new(topic, data)).await
             }
         }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_devices::policy::{Action, Policy, PolicyText};
+use braid_devices::policy::{Policy, PolicyText};
 use braid_devices::registry::{LEASE, Thing};
 use braid_devices::rule::{Rule, RuleSpec};
 use braid_devices::sql::outline::{self, Topics};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use crate::Fatal;
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::mqtt::End;
 use crate::refusal::Refusal;
@@ -177,7 +178,7 @@ async fn recheck_connections(gateway: &Gateway, rights: &Rights) -> Result<(), F
     crate::principal::recheck_certificates(gateway.table(), links.iter().map(|link| &link.principal).collect()).await?;
     for link in links {
         link.principal.update(link.principal.thing().and_then(|name| things.get(name)));
-        if !link.principal.allows(rights, Action::Connect, link.client_id()) {
+        if !link.principal.allows(rights, Way::Connect, link.client_id()) {
             link.end(End::Refused(Refusal::Denied("its certificate or its right to connect is revoked".into())));
         }
     }

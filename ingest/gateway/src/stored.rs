@@ -36,7 +36,7 @@ pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str, ma
     let mut gone = Vec::new();
     if count(owned) >= max {
         for other in &owned.0 {
-            gone.extend((!table.exists(&other.0, &other.1).await?).then(|| other.clone()));
+            gone.extend((!table.still_owns(thing, &other.0, &other.1).await?).then(|| other.clone()));
         }
     }
     let add = |owned: Option<Owned>| {

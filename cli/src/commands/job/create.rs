@@ -1,10 +1,12 @@
 //! `braid job create`. It checks everything else before it copies a file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use braid_devices::features::ABORT_FAILED;
 use braid_devices::jobs::{DOCUMENT_BYTES_MAX, Job, Selector, TIMEOUT_MINUTES_MAX, Threshold};
 use braid_devices::registry::{GatewayReport, Registry, Thing};
+use braid_devices::thing_id::ThingId;
 use clap::{ArgGroup, value_parser};
 use serde_json::{Map, Value, json};
 
@@ -17,6 +19,7 @@ use crate::units::time::parse_duration;
 /// Each unit, and how many of it an hour has.
 const RATE_UNITS: [(&str, u64); 3] = [("s", 3_600), ("min", 60), ("h", 1)];
 const RATE_PER_HOUR_MAX: u64 = 1_000 * 3_600;
+const FINISHED_MIN_DEFAULT: u64 = 10;
 /// JSON parsers limit the depth, and a document is nested in items and messages.
 const DEPTH_MAX: usize = 32;
 /// More than a thing's attributes can have.
@@ -29,7 +32,7 @@ const SELECTOR_BYTES_MAX: usize = 4 << 10;
 /// Examples:
 ///   braid job create reboot --thing cam --document job.json
 ///   braid job create model-7 --things site=north --file model.onnx \
-///     --rate 10/min --abort-above 5%
+///     --rate 10/min --abort-failed 5%
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment, override_usage = "braid job create [OPTIONS] <NAME>")]
 #[command(group(ArgGroup::new("targets").required(true).args(["thing", "things"])))]
@@ -61,7 +64,13 @@ pub struct Args {
     /// How often a thing gets the job again after a failure or a timeout
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u64).range(..=10))]
     retries: u64,
-    /// Stop when more than this share of the things reached have failed
+    /// Stop when more than this share of the finished executions have failed
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent, conflicts_with = "abort_above")]
+    abort_failed: Option<f64>,
+    /// Apply --abort-failed once N executions have finished [default: 10, or half of the things]
+    #[arg(long, value_name = "N", requires = "abort_failed", value_parser = value_parser!(u64).range(1..))]
+    abort_min_finished: Option<u64>,
+    /// Stop when more than this share of the things reached have failed; offline things dilute it
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     abort_above: Option<f64>,
     /// Apply --abort-above once the job has reached N things, or all
@@ -75,16 +84,22 @@ pub async fn run(args: Args, registry: &Registry, format: Format) -> Result<(), 
     let (name, document) = (&args.name, args.read_document()?);
     registry.check_new_job(name).await?;
     let things = Vec::from_iter(args.targets(registry).await?);
+    let abort = args.threshold(things.len() as u64)?;
+    if args.abort_failed.is_some() {
+        registry.require_feature(ABORT_FAILED, "can't run a job with --abort-failed").await?;
+    }
+    let (follows, group) = if args.continuous { (args.things, None) } else { (None, args.things) };
     let mut job = Job {
         id: braid_devices::new_uuid(),
         file: args.source.store(registry).await?,
         created_ms: braid_env::time::wall_ms(),
         document,
-        follows: args.things.filter(|_| args.continuous),
+        follows,
+        group,
         rate_per_hour: args.rate,
         timeout_ms: args.execution_timeout.map(|seconds| seconds * 1000),
         retries: args.retries,
-        abort: args.abort_above.map(|percent| Threshold { percent, things_min: args.abort_after }),
+        abort,
         ..Job::default()
     };
     job.report.progress.waiting = things.len() as u64;
@@ -121,13 +136,29 @@ impl Args {
         Ok(document)
     }
 
-    async fn targets(&self, registry: &Registry) -> Result<BTreeSet<String>, Failure> {
+    fn threshold(&self, things: u64) -> Result<Option<Threshold>, Failure> {
+        let Some(percent) = self.abort_failed else {
+            return Ok(self.abort_above.map(|percent| Threshold::Reached { percent, things_min: self.abort_after }));
+        };
+        let things = if self.continuous { u64::MAX } else { things };
+        let finished_min = self.abort_min_finished.unwrap_or((things / 2).clamp(1, FINISHED_MIN_DEFAULT));
+        if finished_min > things {
+            let why = format!("the job has {things} things, so --abort-min-finished {finished_min} would never apply");
+            return Err(Failure::usage(why));
+        }
+        Ok(Some(Threshold::Finished { percent, finished_min }))
+    }
+
+    async fn targets(&self, registry: &Registry) -> Result<BTreeMap<String, ThingId>, Failure> {
+        let mut named = BTreeMap::new();
         for name in &self.thing {
-            if registry.get::<Thing>(name).await?.document.is_revoked() {
+            let thing = registry.get::<Thing>(name).await?.document;
+            if thing.is_revoked() {
                 return Err(Failure::new(Exit::Refused, format!("the thing {name} is revoked")));
             }
+            named.insert(name.clone(), thing.id());
         }
-        let Some(selector) = &self.things else { return Ok(self.thing.iter().cloned().collect()) };
+        let Some(selector) = &self.things else { return Ok(named) };
         let things = registry.select_things(selector).await?;
         if things.is_empty() && !self.continuous {
             let hint = "With --continuous, the job waits for things that match later.";

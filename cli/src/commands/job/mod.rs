@@ -7,7 +7,7 @@ mod file;
 use std::time::Duration;
 
 use braid_devices::jobs::execution::Execution;
-use braid_devices::jobs::{Job, JobStatus, Progress, label};
+use braid_devices::jobs::{Job, JobStatus, Progress, Threshold, label};
 use braid_devices::registry::Registry;
 use braid_devices::table::Listing;
 use clap::Subcommand;
@@ -126,6 +126,15 @@ fn progress_text(progress: &Progress) -> String {
     format!("{} succeeded{}", progress.succeeded, String::from_iter(others))
 }
 
+fn threshold_text(threshold: Threshold) -> String {
+    match threshold {
+        Threshold::Reached { percent, things_min } => format!("above {percent}%, after {things_min} things"),
+        Threshold::Finished { percent, finished_min } => {
+            format!("above {percent}% of the finished executions, after {finished_min}")
+        }
+    }
+}
+
 fn status_text(job: &Job) -> String {
     if job.report.problem.is_some() { "held up".into() } else { label(job.status).replace('_', " ") }
 }
@@ -166,7 +175,7 @@ fn describe(name: &str, job: &Job, format: Format) -> Result<(), Failure> {
         ("Rate", Some(create::rate_text(job.rate_per_hour))),
         ("Timeout", job.timeout_ms.map(|timeout_ms| duration_text(Duration::from_millis(timeout_ms)))),
         ("Retries", Some(job.retries.to_string())),
-        ("Aborts", job.abort.map(|abort| format!("above {}%, after {} things", abort.percent, abort.things_min))),
+        ("Aborts", job.abort.map(threshold_text)),
         ("File", file.map(|file| format!("{}, {} bytes, SHA-256 {}", escaped(&file.name), file.size, file.sha256))),
         ("Document", Some(json!(job.document).to_string())),
     ];
@@ -177,7 +186,8 @@ fn describe(name: &str, job: &Job, format: Format) -> Result<(), Failure> {
 async fn executions(registry: &Registry, name: &str, format: Format) -> Result<(), Failure> {
     registry.require::<Job>(name).await?;
     let mut executions = Vec::new();
-    registry.table.visit_executions(|found| executions.extend((found.job == name).then_some(found))).await?;
+    let collect = |found: Execution| executions.extend((found.job == name).then_some(Execution { ids: None, ..found }));
+    registry.table.visit_executions(collect).await?;
     executions.sort_by(|a, b| a.thing.cmp(&b.thing));
     if format == Format::Json {
         return Ok(print_json(&json!({ "executions": executions }))?);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use braid_devices::authority::{Authority, Holder, KeyType};
 use braid_devices::credentials::CredentialChange;
+use braid_devices::lwm2m::credential::PskCipher;
 use braid_devices::password::PasswordHash;
 use braid_devices::registry::{GatewayReport, Registry, RegistryError, Thing, ThingChange};
 use braid_devices::topic::check_name;
@@ -107,7 +108,11 @@ impl<'a> Enrollment<'a> {
         let mut authority = registry.prepare().await?;
         fs::create_dir_all(dir).map_err(|error| Failure::failed(format!("can't make {}: {error}", dir.display())))?;
         write_root(&dir.join(CA_FILE), &authority.certificate)?;
-        if identities.into_iter().any(|identity| identity.key_type() == Some(KeyType::Rsa)) {
+        let identities = Vec::from_iter(identities);
+        if identities.iter().any(|identity| matches!(identity, Identity::Psk(_))) {
+            registry.require_lwm2m_layout().await?;
+        }
+        if identities.iter().any(|identity| identity.key_type() == Some(KeyType::Rsa)) {
             authority = registry.add_rsa_root(authority).await?;
             write_root(&dir.join(RSA_CA_FILE), authority.rsa_certificate.as_deref().unwrap_or_default())?;
         }
@@ -116,7 +121,11 @@ impl<'a> Enrollment<'a> {
 
     pub async fn create(&self, name: &str, identity: &Identity, change: &ThingChange) -> Result<(), Failure> {
         let admit = async |new| {
-            self.registry.create_thing(name, &ThingChange { credentials: vec![new], ..change.clone() }).await
+            self.registry.create_thing(name, &ThingChange { credentials: vec![new], ..change.clone() }).await?;
+            match identity {
+                Identity::Certificate(x509) => self.registry.adopt_certificate(x509, name).await,
+                _ => Ok(()),
+            }
         };
         self.enroll(name, identity, admit).await
     }
@@ -158,6 +167,10 @@ impl<'a> Enrollment<'a> {
                 Ok((CredentialChange::AddRegistered(x509.fingerprint()), Vec::new()))
             }
             Identity::Password(password) => Ok((set_password(password.clone()).await?, Vec::new())),
+            Identity::Psk(psk) => {
+                let credential = PskCipher::new(&self.authority)?.encrypt(name, psk);
+                Ok((CredentialChange::SetLwm2m(credential), Vec::new()))
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where a thing's credential comes from: a new key, a signing request, an existing certificate or a password.
+//! Where a thing's credential comes from: a new key, a signing request, an existing certificate, a password or a pre-shared key.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,8 @@ pub enum Identity {
     Request(SigningRequest),
     Certificate(X509),
     Password(String),
+    /// For LwM2M.
+    Psk(Vec<u8>),
 }
 
 #[derive(clap::Args)]
@@ -51,7 +53,7 @@ impl Identity {
     pub fn key_type(&self) -> Option<KeyType> {
         match self {
             Identity::NewKey(key_type) | Identity::Request(SigningRequest { key_type, .. }) => Some(*key_type),
-            Identity::Certificate(_) | Identity::Password(_) => None,
+            Identity::Certificate(_) | Identity::Password(_) | Identity::Psk(_) => None,
         }
     }
 }

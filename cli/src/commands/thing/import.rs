@@ -9,6 +9,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use braid_devices::authority::KeyType;
+use braid_devices::lwm2m::credential::parse_psk;
 use braid_devices::password::check_password;
 use braid_devices::registry::{Thing, ThingChange, Watch};
 use braid_devices::topic::{check_name, thing_name};
@@ -18,6 +19,7 @@ use serde_json::json;
 
 use super::certificates::{CREATED_AT_ONCE, Enrollment, files};
 use super::identity::{Identity, key_types, parse_file};
+use super::status::CredentialStatus;
 use super::{Settings, open_registry, parse_silence};
 use crate::commands::documents;
 use crate::connect::Endpoints;
@@ -29,7 +31,11 @@ use crate::output::{Format, print_json, print_result, print_table, steps, table}
 const ROWS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 /// In the name of a column that must not become an attribute, which every reader of the registry sees.
-const SECRET_WORDS: [&str; 5] = ["passw", "passphrase", "pwd", "secret", "privatekey"];
+const SECRET_PARTS: [&str; 7] = ["passw", "passphrase", "passcode", "pwd", "secret", "credential", "kennwort"];
+/// The same, but only at the end of one of the name's words: `AppKey` and `Token 2`, but not `Keyboard`.
+const SECRET_ENDINGS: [&str; 5] = ["key", "keys", "token", "tokens", "psk"];
+/// The same, but only as a whole word.
+const SECRET_WORDS: [&str; 5] = ["pass", "pw", "pin", "puk", "auth"];
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -43,6 +49,9 @@ pub struct Args {
     key_type: KeyType,
     #[command(flatten)]
     defaults: Settings,
+    /// Make this column an attribute, although its name suggests a secret; repeat it for several
+    #[arg(long, value_name = "COLUMN")]
+    public_column: Vec<String>,
     /// Only show how the file is read; it needs no cluster
     #[arg(long)]
     dry_run: bool,
@@ -111,7 +120,7 @@ async fn import(enrollment: &Enrollment<'_>, Row { name, identity, change }: &Ro
         let written = match identity {
             Identity::NewKey(_) => vec![certificate, key],
             Identity::Request(_) => vec![certificate],
-            Identity::Certificate(_) | Identity::Password(_) => Vec::new(),
+            Identity::Certificate(_) | Identity::Password(_) | Identity::Psk(_) => Vec::new(),
         };
         if marker.exists() {
             written.iter().for_each(|file| drop(fs::remove_file(file)));
@@ -169,9 +178,14 @@ impl Args {
                 "password" => identities.push(check_password(value).map(|()| Identity::Password(value.into()))?),
                 "csr" => identities.push(Identity::Request(self.pem(value, SigningRequest::from_pem)?)),
                 "certificate" => identities.push(Identity::Certificate(self.pem(value, X509::from_pem)?)),
-                _ if word == "pass" || SECRET_WORDS.iter().any(|secret| word.contains(secret)) => {
+                "psk" => identities.push(Identity::Psk(parse_psk(value)?)),
+                _ if value.contains("PRIVATE KEY-----") => {
+                    return Err(format!("the column {column:?} has a private key, which would be readable by all"));
+                }
+                _ if suggests_secret(column) && !self.public_column.contains(column) => {
                     return Err(format!(
-                        "the column {column:?} would be readable by all: call it password, or remove it"
+                        "the column {column:?} would be readable by all: call it password or psk, or remove it; \
+                         if it is no secret, name it with --public-column"
                     ));
                 }
                 _ => change.attributes.push((column.clone(), value.into())),
@@ -184,7 +198,7 @@ impl Args {
         };
         check_name(&name)?;
         if identities.len() > 1 {
-            return Err("give only one of password, csr and certificate".into());
+            return Err("give only one of password, psk, csr and certificate".into());
         }
         Thing::default().changed(&change).map_err(|error| error.to_string())?;
         Ok(Row { name, identity: identities.pop().unwrap_or(Identity::NewKey(self.key_type)), change })
@@ -200,6 +214,21 @@ impl Args {
     }
 }
 
+fn suggests_secret(column: &str) -> bool {
+    let mut spaced = String::new();
+    for character in column.chars() {
+        if character.is_uppercase() && spaced.ends_with(char::is_lowercase) {
+            spaced.push(' ');
+        }
+        spaced.push(character);
+    }
+    let lower = spaced.to_lowercase();
+    let words = Vec::from_iter(lower.split(|c: char| !c.is_alphabetic()));
+    let is_secret = |word: &&str| SECRET_WORDS.contains(word) || SECRET_ENDINGS.iter().any(|end| word.ends_with(end));
+    let joined = words.concat();
+    words.iter().any(is_secret) || SECRET_PARTS.iter().any(|part| joined.contains(part))
+}
+
 fn show(rows: &[Row], format: Format) -> Result<(), Failure> {
     let (mut things, mut lines) = (Vec::new(), table(&["thing", "credential", "policy", "attributes"]));
     for Row { name, identity, change } in rows {
@@ -208,13 +237,29 @@ fn show(rows: &[Row], format: Format) -> Result<(), Failure> {
             Identity::Request(_) => "csr",
             Identity::Certificate(_) => "certificate",
             Identity::Password(_) => "password",
+            Identity::Psk(_) => "psk",
         };
         let thing = Thing::default().changed(change)?;
-        let [_, _, policy, attributes] = super::cells(&thing);
+        let [_, _, policy, attributes] = super::cells(&thing, &CredentialStatus::new(&thing, &BTreeMap::new()));
         lines.add_row([name, credential, &policy, &attributes]);
         things.push(
             json!({ "name": name, "credential": credential, "policy": thing.policy, "attributes": thing.attributes }),
         );
     }
     Ok(if format == Format::Json { print_json(&json!({ "things": things })) } else { print_table(&lines) }?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::suggests_secret;
+
+    #[test]
+    fn columns_of_secrets_are_told_from_others() {
+        for column in ["Pre-Shared Key", "Token", "PW", "APPKEY", "sim_pin2", "WifiPass", "DTLS PSK", "Pass word"] {
+            assert!(suggests_secret(column), "{column}");
+        }
+        for column in ["Site", "Keyboard", "Shipping", "Author", "Compass", "PWM"] {
+            assert!(!suggests_secret(column), "{column}");
+        }
+    }
 }

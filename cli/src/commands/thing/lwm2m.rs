@@ -246,7 +246,9 @@ pub async fn describe(registry: &Registry, name: &str, thing: &Thing) -> Result<
     let Some(credential) = thing.lwm2m_credential() else { return Ok(None) };
     let security = if credential == Credential::plain() { "plain" } else { "psk" };
     let device = registry.lwm2m_device(name).await?;
-    let (registration, observed) = (device.registered(), Vec::from_iter(device.observations.keys().cloned()));
+    let registration = device.registered();
+    let (ended, observed): (Vec<Path>, Vec<Path>) =
+        device.observations.keys().cloned().partition(|path| device.observations[path].is_ended);
     let waiting = device.requests.iter().filter(|request| request.expires_s > now_s()).count();
     let list = |paths: &[Path]| String::from_iter(paths.iter().map(|path| format!(" {path}")));
     let state = registration.map_or("not registered".into(), |registration| {
@@ -258,7 +260,8 @@ pub async fn describe(registry: &Registry, name: &str, thing: &Thing) -> Result<
     });
     let registration = registration
         .map(|found| json!({ "version": found.version, "queue_mode": found.queue_mode, "objects": found.objects }));
-    let json = json!({ "security": security, "registration": registration, "observed": observed, "waiting_requests": waiting });
+    let json = json!({ "security": security, "registration": registration, "observed": observed, "ended": ended, "waiting_requests": waiting });
+    let ended = if ended.is_empty() { String::new() } else { format!("; the device has ended{}", list(&ended)) };
     let observed = if observed.is_empty() { " nothing".into() } else { list(&observed) };
-    Ok(Some((format!("{security}; {state}; observing{observed}; waiting requests: {waiting}"), json)))
+    Ok(Some((format!("{security}; {state}; observing{observed}{ended}; waiting requests: {waiting}"), json)))
 }

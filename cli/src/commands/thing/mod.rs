@@ -6,6 +6,7 @@ mod identity;
 mod import;
 mod lwm2m;
 mod policy;
+mod status;
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -14,11 +15,12 @@ use std::time::Duration;
 use braid_devices::credentials::CredentialChange;
 use braid_devices::registry::{Registry, RegistryError, Thing, ThingChange, Watch};
 use braid_devices::shadow::Shadow;
-use braid_devices::table::{Listing, TableError};
+use braid_devices::table::{Listing, Stored, TableError};
 use clap::Subcommand;
 use serde_json::json;
 
 use self::identity::{CertificateArgs, Identity, read_password};
+use self::status::CredentialStatus;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::confirm::confirm;
@@ -59,7 +61,7 @@ pub enum Command {
     },
     /// Register a thing for each row of a CSV file
     ///
-    /// The columns are name; policy and silent_after; and password, csr or certificate, without which a thing gets a new key.
+    /// The columns are name; policy and silent_after; and password, psk, csr or certificate, without which a thing gets a new key.
     /// Other columns are attributes. You can run it again: things that exist keep their credentials.
     Import(import::Args),
     /// List the things
@@ -269,11 +271,11 @@ pub fn print_deleted(kind: &str, name: &str, format: Format) -> Result<(), Failu
 }
 
 /// Its state, when it was last seen, its rights and its attributes.
-fn cells(thing: &Thing) -> [String; 4] {
+fn cells(thing: &Thing, status: &CredentialStatus) -> [String; 4] {
     [
-        if thing.is_revoked() { "revoked" } else { "active" }.into(),
+        status.state.into(),
         thing.seen_s.map_or("never".into(), |seen_s| utc(seen_s * 1000)),
-        thing.policy.clone().unwrap_or("(own topics)".into()),
+        status.rights_text(thing),
         Vec::from_iter(thing.attributes.iter().map(|(key, value)| escaped(&format!("{key}={value}")))).join(" "),
     ]
 }
@@ -281,12 +283,17 @@ fn cells(thing: &Thing) -> [String; 4] {
 async fn list(registry: &Registry, format: Format) -> Result<(), Failure> {
     let Listing { readable: things, unreadable } = registry.list_each::<Thing>().await?;
     unreadable.iter().for_each(|thing| print_warning(&thing.to_string(), format));
+    let certificates = registry.certificates_of(things.iter().map(|thing| &thing.document)).await?;
+    let status = |thing: &Thing| CredentialStatus::new(thing, &certificates);
     if format == Format::Json {
-        let things = Vec::from_iter(things.iter().map(|thing| thing.document.to_json(&thing.name)));
+        let to_json = |thing: &Stored<Thing>| status(&thing.document).added_to(thing.document.to_json(&thing.name));
+        let things = Vec::from_iter(things.iter().map(to_json));
         return Ok(print_json(&json!({ "things": things }))?);
     }
     let mut rows = table(&["thing", "state", "last seen", "policy", "attributes"]);
-    rows.add_rows(things.into_iter().map(|thing| [thing.name].into_iter().chain(cells(&thing.document))));
+    for Stored { name, document: thing, .. } in things {
+        rows.add_row([name].into_iter().chain(cells(&thing, &status(&thing))));
+    }
     Ok(print_table(&rows)?)
 }
 
@@ -295,18 +302,19 @@ async fn describe(registry: &Registry, name: &str, format: Format) -> Result<(),
     let silent_after_s = registry.table.get::<Watch>(name).await?.map(|watch| watch.document.silent_after_s);
     let shadow = registry.shadow(name).await?.as_ref().map(Shadow::with_delta);
     let (lwm2m_line, lwm2m_json) = lwm2m::describe(registry, name, &thing).await?.unzip();
+    let status = CredentialStatus::new(&thing, &registry.certificates_of([&thing].into_iter()).await?);
     if format == Format::Json {
-        let mut json = thing.to_json(name);
+        let mut json = status.added_to(thing.to_json(name));
         json["silent_after_ms"] = json!(silent_after_s.map(|seconds| seconds.saturating_mul(1000)));
         json["shadow"] = json!(shadow);
         json["lwm2m"] = json!(lwm2m_json);
         return Ok(print_json(&json)?);
     }
-    let [state, seen, policy, attributes] = cells(&thing);
+    let [state, seen, policy, attributes] = cells(&thing, &status);
     let lines = [
         ("Thing", Some(format!("{name} ({state})"))),
-        ("Certificate", thing.certificates().pop().map(str::to_owned)),
-        ("Also valid", thing.certificates().into_iter().nth_back(1).map(str::to_owned)),
+        ("Certificate", thing.certificates().pop().map(|id| status.certificate_text(id))),
+        ("Also valid", thing.certificates().into_iter().nth_back(1).map(|id| status.certificate_text(id))),
         ("Password", thing.password().map(|_| "set".into())),
         ("LwM2M", lwm2m_line),
         ("Created", Some(utc(thing.created_s * 1000))),

@@ -15,7 +15,9 @@ use braid_env::time::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use super::{Job, label};
+use crate::registry::Thing;
 use crate::table::{Document, Layout, Table, TableError, Write};
+use crate::thing_id::ThingId;
 
 /// The scheduler polls each one.
 pub const GROUPS: u8 = 16;
@@ -33,7 +35,7 @@ pub enum Status {
     Rejected,
     TimedOut,
     Canceled,
-    /// The thing was deleted.
+    /// The thing was deleted, or has left a continuous job before it started.
     Removed,
 }
 
@@ -47,6 +49,9 @@ impl Status {
 pub struct Execution {
     pub thing: String,
     pub job: String,
+    /// `None` if a scheduler of the release c9a1787e has made it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ids: Option<Ids>,
     pub status: Status,
     /// The attempt, from 1.
     pub number: u64,
@@ -57,6 +62,13 @@ pub struct Execution {
     pub started_ms: Option<u64>,
     pub updated_ms: u64,
     pub deadline_ms: Option<u64>,
+}
+
+/// Which thing and which job of those names an execution belongs to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Ids {
+    pub thing: ThingId,
+    pub job: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -137,6 +149,13 @@ impl Execution {
         name(&self.thing, &self.job)
     }
 
+    /// Whether the thing may see and update it. So leaving a continuous job holds before the scheduler has recorded it.
+    pub fn is_open_to(&self, thing: &Thing, job: &Job) -> bool {
+        let is_own = self.ids.as_ref().is_none_or(|ids| ids.thing == thing.id() && ids.job == job.id);
+        let has_left = job.follows.as_ref().is_some_and(|selector| !selector.matches_attributes(thing));
+        is_own && !(has_left && self.status == Status::Queued)
+    }
+
     pub fn creation(&self) -> [Write; 2] {
         [Write::put(&self.name(), self).if_still(None), self.change(true, false)]
     }
@@ -161,7 +180,8 @@ impl Execution {
             return reject("InvalidStateTransition", "the job is canceled".into());
         }
         let started_ms = self.started_ms.or((update.status == Status::InProgress).then_some(now_ms));
-        let whole = started_ms.zip(job.timeout_ms).map(|(started_ms, timeout_ms)| started_ms + timeout_ms);
+        let whole =
+            started_ms.zip(job.timeout_ms).map(|(started_ms, timeout_ms)| started_ms.saturating_add(timeout_ms));
         let step = update.step_timeout_ms.map_or(self.deadline_ms, |step| step.map(|timeout_ms| now_ms + timeout_ms));
         Ok(Execution {
             status: update.status,
@@ -179,6 +199,7 @@ impl Execution {
         (has_failed && self.number <= job.retries && job.admits(Status::Queued)).then(|| Execution {
             number: self.number + 1,
             version: self.version + 1,
+            ids: self.ids.clone(),
             ..Execution::new(&self.thing, &self.job, self.updated_ms)
         })
     }
@@ -224,14 +245,27 @@ impl Table {
             return Ok(());
         }
         for found in self.list::<Execution>(&name(thing, "")).await? {
-            while let Some(stored) = self.get::<Execution>(&found.name).await? {
-                let (old, delete) = (stored.document, Write::delete(Execution::KIND, &stored.name));
-                let (is_event, version, details) = (old.status.is_pending(), old.version + 1, BTreeMap::new());
-                let removed = Execution { status: Status::Removed, version, details, updated_ms: wall_ms(), ..old };
-                match self.write([delete.if_still(Some(&stored.tag)), removed.change(is_event, false)]).await {
-                    Err(TableError::Conflict) => {}
-                    written => written?,
-                }
+            self.remove_execution(&found.name, |_| true).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the execution if it `is_due`, and tells the scheduler.
+    pub async fn remove_execution(&self, name: &str, is_due: impl Fn(&Execution) -> bool) -> Result<(), TableError> {
+        while let Some(stored) = self.get::<Execution>(name).await?.filter(|stored| is_due(&stored.document)) {
+            let delete = Write::delete(Execution::KIND, name).if_still(Some(&stored.tag));
+            let old = stored.document;
+            let is_event = old.status.is_pending();
+            let removed = Execution {
+                status: Status::Removed,
+                version: old.version + 1,
+                details: BTreeMap::new(),
+                updated_ms: wall_ms(),
+                ..old
+            };
+            match self.write([delete, removed.change(is_event, false)]).await {
+                Err(TableError::Conflict) => {}
+                written => return written,
             }
         }
         Ok(())

@@ -1,12 +1,12 @@
 //! Jobs: what an operator asks of many things, and the operations that create, cancel and delete one (ADR 37).
 //!
-//! Creating a job stores only its targets' names. A gateway's scheduler then makes an `execution` for each of them.
+//! Creating a job stores only its targets' names and ids. A gateway's scheduler then makes an `execution` for each of them.
 
 pub mod execution;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,8 @@ use ts_rs::TS;
 
 use self::execution::{Execution, Status};
 use crate::registry::{Registry, RegistryError, Thing};
-use crate::table::{Document, Layout, Revision, TableError, Write};
+use crate::table::{Document, Layout, Revision, Stored, TableError, Write};
+use crate::thing_id::ThingId;
 
 /// AWS's limits.
 pub const DOCUMENT_BYTES_MAX: usize = 32 << 10;
@@ -39,6 +40,9 @@ pub struct Job {
     pub file: Option<JobFile>,
     /// For a continuous job: the attributes of its things.
     pub follows: Option<Selector>,
+    /// For another job: the attributes by which its things were chosen. Nodes derive from them who may see and cancel it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Selector>,
     pub rate_per_hour: u64,
     pub timeout_ms: Option<u64>,
     pub retries: u64,
@@ -87,10 +91,14 @@ pub struct JobFile {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Selector(pub BTreeMap<String, String>);
 
+/// The share of failures above which a job is aborted.
 #[derive(Copy, Clone, Serialize, Deserialize)]
-pub struct Threshold {
-    pub percent: f64,
-    pub things_min: u64,
+#[serde(untagged)]
+pub enum Threshold {
+    /// Of the things that have an execution, also if they are offline.
+    Reached { percent: f64, things_min: u64 },
+    /// Of the executions that have succeeded or failed. Gateways of the release c9a1787e can't read it, and so don't run its job.
+    Finished { percent: f64, finished_min: u64 },
 }
 
 /// How many of a job's things are in each state.
@@ -119,7 +127,7 @@ pub struct JobSummary {
     problem: Option<String>,
 }
 
-/// Some of a job's things, under `JOB/ID/INDEX`.
+/// The names of some of a job's things, under `JOB/ID/INDEX`. The item's attachment has their ids, each in 8 bytes.
 #[derive(Serialize, Deserialize)]
 pub struct Targets(pub Vec<String>);
 
@@ -141,6 +149,12 @@ impl Job {
         }
     }
 
+    /// Whether a waiting target may get an execution. Without an id, the thing must be older than the job.
+    pub fn targets(&self, thing: &Thing, id: Option<ThingId>) -> bool {
+        let is_meant = id.map_or(thing.created_s <= self.created_ms / 1000, |id| id == thing.id());
+        is_meant && !thing.is_revoked() && self.follows.as_ref().is_none_or(|selector| selector.matches(thing))
+    }
+
     pub fn summary(&self, name: &str) -> JobSummary {
         let Report { progress, problem, .. } = self.report.clone();
         let (status, continuous, created_ms) = (self.status, self.follows.is_some(), self.created_ms);
@@ -150,15 +164,34 @@ impl Job {
 
 impl Selector {
     pub fn matches(&self, thing: &Thing) -> bool {
-        !thing.is_revoked() && self.0.iter().all(|(key, value)| thing.attributes.get(key) == Some(value))
+        !thing.is_revoked() && self.matches_attributes(thing)
+    }
+
+    pub fn matches_attributes(&self, thing: &Thing) -> bool {
+        self.0.iter().all(|(key, value)| thing.attributes.get(key) == Some(value))
+    }
+}
+
+impl Stored<Targets> {
+    /// The release c9a1787e has stored no ids.
+    pub fn things(self) -> Vec<(String, Option<ThingId>)> {
+        let attachment = self.attachment().unwrap_or_default();
+        let mut ids = attachment.as_chunks().0.iter().map(|bytes| ThingId(u64::from_be_bytes(*bytes)));
+        self.document.0.into_iter().map(|name| (name, ids.next())).collect()
     }
 }
 
 impl Threshold {
     pub fn is_exceeded(&self, progress: &Progress) -> bool {
-        let reached = progress.pending() + progress.succeeded + progress.failures();
-        (reached >= self.things_min || progress.waiting == 0)
-            && progress.failures() as f64 * 100.0 > self.percent * reached as f64
+        let finished = progress.succeeded + progress.failures();
+        let reached = finished + progress.pending();
+        let (percent, count, is_enough) = match *self {
+            Threshold::Reached { percent, things_min } => {
+                (percent, reached, reached >= things_min || progress.waiting == 0)
+            }
+            Threshold::Finished { percent, finished_min } => (percent, finished, finished >= finished_min),
+        };
+        is_enough && progress.failures() as f64 * 100.0 > percent * count as f64
     }
 }
 
@@ -221,24 +254,26 @@ impl Registry {
         }))
     }
 
-    pub async fn select_things(&self, selector: &Selector) -> Result<BTreeSet<String>, TableError> {
-        let mut names = BTreeSet::new();
+    pub async fn select_things(&self, selector: &Selector) -> Result<BTreeMap<String, ThingId>, TableError> {
+        let mut names = BTreeMap::new();
         let visit = self.table.visit::<Thing, TableError>("", |page| {
             let matching = page.readable.into_iter().filter(|thing| selector.matches(&thing.document));
-            names.extend(matching.map(|thing| thing.name));
+            names.extend(matching.map(|thing| (thing.name, thing.document.id())));
             Ok(())
         });
         visit.await.map(|()| names)
     }
 
     /// The job comes last, so an interrupted call starts nothing.
-    pub async fn create_job(&self, name: &str, job: &Job, things: &[String]) -> Result<(), RegistryError> {
-        if things.iter().map(String::len).sum::<usize>() > TARGETS_BYTES_MAX {
+    pub async fn create_job(&self, name: &str, job: &Job, things: &[(String, ThingId)]) -> Result<(), RegistryError> {
+        if things.iter().map(|(name, _)| name.len()).sum::<usize>() > TARGETS_BYTES_MAX {
             return Err(RegistryError::Refused(format!("the things' names exceed {TARGETS_BYTES_MAX} bytes")));
         }
         if job.follows.is_none() {
-            let writes = things.chunks(TARGETS_PER_ITEM).enumerate().map(|(index, names)| {
-                self.table.write([Write::put(&format!("{name}/{}/{index}", job.id), &Targets(names.to_vec()))])
+            let writes = things.chunks(TARGETS_PER_ITEM).enumerate().map(|(index, things)| {
+                let names = Targets(things.iter().map(|(name, _)| name.clone()).collect());
+                let ids = Vec::from_iter(things.iter().flat_map(|(_, id)| id.0.to_be_bytes()));
+                self.table.write([Write::put(&format!("{name}/{}/{index}", job.id), &names).with_attachment(&ids)])
             });
             stream::iter(Vec::from_iter(writes)).buffer_unordered(WRITES_AT_ONCE).try_collect::<()>().await?;
         }

@@ -18,6 +18,12 @@ fn stored_documents_keep_their_form() {
         r#"{"execution":{"thing":"t","job":"j","status":"TIMED_OUT","number":1,"version":2,"details":{"a":"b"},"#,
         r#""queued_ms":3,"started_ms":4,"updated_ms":5,"deadline_ms":null},"is_event":true,"is_retried":false}"#
     ));
+    golden::<Execution>(concat!(
+        r#"{"thing":"t","job":"j","ids":{"thing":7,"job":"i"},"status":"QUEUED","number":1,"version":1,"details":{},"#,
+        r#""queued_ms":3,"started_ms":null,"updated_ms":3,"deadline_ms":null}"#
+    ));
+    let finished = r#"{"percent":0.5,"finished_min":7}"#;
+    assert_eq!(serde_json::to_string(&serde_json::from_str::<Threshold>(finished).unwrap()).unwrap(), finished);
     golden::<Targets>(r#"["a"]"#);
     golden::<Fence>(r#""term""#);
     assert_eq!(execution::name("123456789", "j"), "6/e/123456789/j");
@@ -37,8 +43,29 @@ fn a_step_can_shorten_the_timeout_but_not_extend_it() {
 fn a_threshold_waits_for_enough_things_unless_there_are_no_more() {
     let is_exceeded = |waiting, succeeded, failed| {
         let progress = Progress { waiting, succeeded, failed, ..Progress::default() };
-        Threshold { percent: 10.0, things_min: 10 }.is_exceeded(&progress)
+        Threshold::Reached { percent: 10.0, things_min: 10 }.is_exceeded(&progress)
     };
     assert!(!is_exceeded(5, 0, 9) && !is_exceeded(5, 9, 1) && !is_exceeded(0, 0, 0));
     assert!(is_exceeded(5, 8, 2) && is_exceeded(0, 1, 1));
+}
+
+#[test]
+fn a_threshold_of_finished_executions_ignores_offline_things() {
+    let is_exceeded = |queued, succeeded, failed| {
+        let progress = Progress { queued, succeeded, failed, ..Progress::default() };
+        Threshold::Finished { percent: 25.0, finished_min: 5 }.is_exceeded(&progress)
+    };
+    assert!(is_exceeded(1_000, 3, 2));
+    assert!(!is_exceeded(0, 0, 4), "too few have finished");
+    assert!(!is_exceeded(1_000, 6, 2));
+}
+
+#[test]
+fn a_target_without_an_id_is_the_thing_that_existed_before_the_job() {
+    let job = Job { created_ms: 5_000, ..Job::default() };
+    let thing = |created_s| Thing { created_s, credentials: Some(String::new()).into(), ..Thing::default() };
+    assert!(job.targets(&thing(5), None));
+    assert!(!job.targets(&thing(6), None));
+    assert!(job.targets(&thing(6), Some(ThingId(6))), "an id does not depend on clocks");
+    assert!(!job.targets(&thing(4), Some(ThingId(3))));
 }

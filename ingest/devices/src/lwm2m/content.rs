@@ -82,8 +82,9 @@ impl Path {
     }
 }
 
-/// Values by their paths, for each time in milliseconds that SenML gives.
-pub type Readings = BTreeMap<Option<i64>, Map<String, Value>>;
+/// Values by their paths, for each time in milliseconds that SenML gives, in order. A path's second value at one time begins
+/// another entry.
+pub type Readings = Vec<(Option<i64>, Map<String, Value>)>;
 type Reading = (Option<i64>, Path, Value);
 
 /// `path` is what was requested.
@@ -104,16 +105,21 @@ pub fn decode_senml(payload: &[u8]) -> Result<Readings, String> {
 }
 
 fn group(found: Option<Vec<Reading>>) -> Result<Readings, String> {
-    let (found, mut readings) = (found.ok_or("the payload is malformed, or of another type")?, Readings::new());
+    let found = found.ok_or("the payload is malformed, or of another type")?;
     if found.len() > VALUES_MAX {
         return Err(format!("the payload has more than {VALUES_MAX} values"));
     }
+    let mut by_time = BTreeMap::<Option<i64>, Vec<Map<String, Value>>>::new();
     for (time_ms, path, value) in found {
-        if readings.entry(time_ms).or_default().insert(path.to_string(), value).is_some() {
-            return Err(format!("the payload has two values for {path}"));
+        let path = path.to_string();
+        let entries = by_time.entry(time_ms).or_default();
+        match entries.iter_mut().find(|values| !values.contains_key(&path)) {
+            Some(values) => drop(values.insert(path, value)),
+            None => entries.push(Map::from_iter([(path, value)])),
         }
     }
-    Ok(readings)
+    let with_time = |(time_ms, entries): (_, Vec<_>)| entries.into_iter().map(move |values| (time_ms, values));
+    Ok(by_time.into_iter().flat_map(with_time).collect())
 }
 
 pub fn opaque(bytes: &[u8]) -> Value {
@@ -185,7 +191,7 @@ fn from_senml(payload: &[u8]) -> Option<Vec<Reading>> {
             (text("bn", base_name)?, number("bt", base_time)?, number("bv", base_value)?);
         let value = match ["v", "vs", "vb", "vlo", "vd"].into_iter().find(|key| record.contains_key(*key)) {
             Some("v") if base_value != 0.0 => (base_value + number("v", 0.0)?).into(),
-            Some("vd") => opaque(&BASE64_URL_SAFE_NO_PAD.decode(text("vd", "")?.trim_end_matches('=')).ok()?),
+            Some("vd") => opaque(&from_any_base64(text("vd", "")?)?),
             Some(key) => Some(&record[key]).filter(|value| !value.is_array() && !value.is_object())?.clone(),
             None => continue,
         };
@@ -195,6 +201,11 @@ fn from_senml(payload: &[u8]) -> Option<Vec<Reading>> {
         found.push((time_ms, format!("{base_name}{}", text("n", "")?).parse().ok()?, value));
     }
     Some(found)
+}
+
+/// SenML demands the alphabet for URLs, but Zephyr and Wakaama send the standard one.
+fn from_any_base64(text: &str) -> Option<Vec<u8>> {
+    BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok()
 }
 
 /// The formats and payloads that can write a resource, in the order in which to try them.
@@ -244,9 +255,17 @@ mod tests {
     #[test]
     fn payloads_become_values_by_time_and_path() {
         let values = json!({ "/3/0/3": "1.0", "/3/0/6/0": 1, "/3/0/6/1": 5, "/3/0/9": -2, "/3/0/256": opaque(&[7]) });
-        assert_eq!(json!(decode(TLV, DEVICE, &Path(vec![3]), None).unwrap()[&None]), values);
+        assert_eq!(json!(decode(TLV, DEVICE, &Path(vec![3]), None).unwrap()[0].1), values);
         let history = json!([[999_999_998_500_i64, { "/9/0/1": true }], [1e12 as i64, { "/9/0/1": 1, "/9/0/2": opaque(&[255]) }]]);
-        assert_eq!(json!(Vec::from_iter(decode_senml(HISTORY).unwrap())), history);
+        assert_eq!(json!(decode_senml(HISTORY).unwrap()), history);
+    }
+
+    #[test]
+    fn two_samples_of_one_time_are_both_kept() {
+        let payload = br#"[{"bt":1e9,"n":"/9/0/1","vd":"+/8="},{"n":"/9/0/1","vd":"-_8"},{"n":"/9/0/2","v":1}]"#;
+        let bytes = opaque(&[251, 255]);
+        let expected = json!([[1e12 as i64, { "/9/0/1": bytes, "/9/0/2": 1 }], [1e12 as i64, { "/9/0/1": bytes }]]);
+        assert_eq!(json!(decode_senml(payload).unwrap()), expected);
     }
 
     #[test]
@@ -256,7 +275,7 @@ mod tests {
             [("128", Type::Integer), ("-129", Type::Integer), ("0.1", Type::Float), ("true", Type::Boolean)]
         {
             for (format, payload) in encode(text, &path, Some(given)).unwrap() {
-                assert_eq!(decode(format, &payload, &path, Some(given)).unwrap()[&None]["/9/0/300"].to_string(), text);
+                assert_eq!(decode(format, &payload, &path, Some(given)).unwrap()[0].1["/9/0/300"].to_string(), text);
             }
         }
     }

@@ -22,6 +22,11 @@ impl Credential {
     pub fn plain() -> Credential {
         Credential("lwm2m:plain".into())
     }
+
+    /// Tells it from the thing's other keys, and shows nothing of it.
+    pub fn id(&self) -> String {
+        braid_aws::sigv4::sha256(self.0.as_bytes())
+    }
 }
 
 /// An eavesdropper can try keys offline, so short ones are refused.

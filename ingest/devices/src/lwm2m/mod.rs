@@ -40,6 +40,7 @@ pub struct Registration {
     pub session: u64,
     pub version: String,
     pub queue_mode: bool,
+    /// 0: it has no end.
     pub lifetime_s: u32,
     pub expires_s: u64,
     pub objects: Vec<Path>,
@@ -51,6 +52,9 @@ pub struct Observation {
     pub value_type: Option<Type>,
     /// Such as `pmin=10`.
     pub attributes: Vec<String>,
+    /// The device has ended or refused it. It is renewed when the device lists its objects again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ended: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -122,6 +126,13 @@ impl Document for Wakeup {
 impl Device {
     pub fn registered(&self) -> Option<&Registration> {
         self.registration.as_ref().filter(|registration| registration.expires_s > now_s())
+    }
+
+    /// `None` if that changes nothing.
+    pub fn set_ended(&mut self, path: &Path, is_ended: bool) -> Option<()> {
+        let observation = self.observations.get_mut(path).filter(|observation| observation.is_ended != is_ended)?;
+        observation.is_ended = is_ended;
+        Some(())
     }
 
     pub fn remove_request(&mut self, id: &str) -> Option<Request> {
@@ -212,6 +223,7 @@ mod tests {
             r#""requests":[{"id":"i","path":"/3","operation":"read","value_type":null,"expires_s":5,"is_queued":true,"#,
             r#""is_sent":false}]}"#
         ));
+        golden::<Observation>(r#"{"token":4,"value_type":null,"attributes":[],"is_ended":true}"#);
         golden::<Vec<Operation>>(
             r#"[{"write":{"value":"v"}},{"execute":{"arguments":""}},{"observe":{"attributes":[]}}]"#,
         );

@@ -2,7 +2,8 @@
 
 use super::{Registry, RegistryError, Thing};
 use crate::certificate::Certificate;
-use crate::policy::{ALL_TOPICS, Policy, PolicyText};
+use crate::features::POLICY_CONDITIONS;
+use crate::policy::{ALL_TOPICS, Dialect, Policy, PolicyText};
 use crate::table::{Document, Listing, TableError, Write};
 use crate::topic::check_name;
 
@@ -22,8 +23,11 @@ impl Registry {
         if name == ALL_TOPICS {
             return Err(RegistryError::Invalid(format!("the policy {ALL_TOPICS} is built in: choose another name")));
         }
-        if Policy::parse(text).map_err(RegistryError::Invalid)?.has_later_actions() {
-            self.refuse_old_gateways("can't parse the policy").await?;
+        let harm = "can't parse the policy";
+        match Policy::parse(text).map_err(RegistryError::Invalid)?.dialect() {
+            Dialect::First => {}
+            Dialect::Retained => self.refuse_old_gateways(harm).await?,
+            Dialect::Conditions => self.require_feature(POLICY_CONDITIONS, harm).await?,
         }
         self.prepare().await?;
         let version = match self.table.get::<PolicyText>(name).await {

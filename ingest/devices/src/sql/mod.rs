@@ -36,6 +36,7 @@ pub struct Input<'a> {
     /// The thing whose credential the sender has proved.
     pub thing: Option<&'a str>,
     pub timestamp_ms: u64,
+    pub user_properties: &'a [(String, String)],
     /// Parsed when the first rule needs it.
     json: OnceLock<Result<Value, String>>,
     /// Whether the query that is being evaluated has asked for the JSON.
@@ -57,6 +58,7 @@ impl<'a> Input<'a> {
             principal,
             thing: None,
             timestamp_ms,
+            user_properties: &[],
             json: OnceLock::new(),
             is_json_wanted: false.into(),
         }

@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::routes::{Route, Routes, State};
+use crate::drops::Dropped;
 use crate::gateway::Gateway;
 use crate::message::{Envelope, Frame};
 use crate::refusal::Refusal;
@@ -154,10 +155,14 @@ impl Job {
             }
         };
         for group in groups {
-            let member = routes.choose(&group).filter(takes);
-            postings.extend(
-                member.map(|route| Posting::new(route, Envelope { group: Some(group), ..self.envelope.clone() })),
-            );
+            match routes.choose(&group, |session| !self.envelope.is_refused_by(session), now_ms).filter(takes) {
+                Some(route) => {
+                    postings.push(Posting::new(route, Envelope { group: Some(group), ..self.envelope.clone() }))
+                }
+                // An absent member would not get a message with QoS 0 anyway.
+                None if message.qos > 0 => Dropped::NoMember.count(),
+                None => {}
+            }
         }
         postings
     }

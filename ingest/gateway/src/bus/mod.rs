@@ -107,7 +107,9 @@ impl Bus {
     /// Where the backlog for a session with these filters begins. Only for a sharded bus.
     pub fn backlog_start<'a>(&self, session: u64, mut filters: impl Iterator<Item = &'a String>) -> SequenceNumber {
         let is_broad = |filter: &String| {
-            filter == "#" || filter.starts_with("$share/") || matches!(filter.split('/').nth(1), Some("+" | "#"))
+            filter == "#"
+                || braid_devices::topic::is_shared(filter)
+                || matches!(filter.split('/').nth(1), Some("+" | "#"))
         };
         let backlogs = if filters.any(is_broad) { BROAD_BACKLOGS } else { BACKLOGS };
         self.open[backlogs.start + (session % backlogs.len() as u64) as usize].starting_number

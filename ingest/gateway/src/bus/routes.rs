@@ -12,6 +12,8 @@ use crate::trie::Trie;
 
 /// An ended session is remembered for longer than an outdated route can be on its way.
 const TOMBSTONE_MS: u64 = 120_000;
+/// How long a member counts as busy after it has said so.
+pub const BUSY_MS: u64 = 1_000;
 
 /// Its encoding is a part of the bus's format.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -68,6 +70,8 @@ pub struct Routes {
     held: BTreeMap<String, BTreeSet<u64>>,
     /// Of the sessions that nobody holds.
     timers: BTreeSet<(u64, u64)>,
+    /// By session.
+    busy_until_ms: HashMap<u64, u64>,
 }
 
 #[derive(Default)]
@@ -133,15 +137,31 @@ impl Routes {
         self.group_names.find(topic).into_iter().cloned().collect()
     }
 
-    /// The online members in turn, or else the standby that lasts longest.
-    pub fn choose(&mut self, group: &str) -> Option<&Route> {
+    /// The online members that `can_take` a message, in turn, and the busy ones last. Without any online member, the standby
+    /// that lasts longest.
+    pub fn choose(&mut self, group: &str, can_take: impl Fn(u64) -> bool, now_ms: u64) -> Option<&Route> {
+        let is_busy = |session: &u64| self.busy_until_ms.get(session).is_some_and(|until_ms| now_ms < *until_ms);
         let group = self.groups.get_mut(group)?;
-        if let Some(next) = group.online.range(group.last_chosen.wrapping_add(1)..).next().or(group.online.first()) {
-            group.last_chosen = *next;
-            return self.by_session.get(next);
+        if group.online.is_empty() {
+            let others = group.others.iter().map(|session| &self.by_session[session]);
+            return others.filter(|route| route.state == State::Standby).max_by_key(|route| route.ends_ms);
         }
-        let others = group.others.iter().map(|session| &self.by_session[session]);
-        others.filter(|route| route.state == State::Standby).max_by_key(|route| route.ends_ms)
+        let in_turn = group.online.range(group.last_chosen.wrapping_add(1)..).chain(&group.online);
+        let mut able = in_turn.filter(|session| can_take(**session));
+        group.last_chosen = *able.clone().find(|session| !is_busy(session)).or_else(|| able.next())?;
+        self.by_session.get(&group.last_chosen)
+    }
+
+    pub fn note_busy(&mut self, session: u64, now_ms: u64) {
+        self.busy_until_ms.insert(session, now_ms + BUSY_MS);
+    }
+
+    pub fn is_busy(&self, session: u64, now_ms: u64) -> bool {
+        self.busy_until_ms.get(&session).is_some_and(|until_ms| now_ms < *until_ms)
+    }
+
+    pub fn online_members(&self, group: &str) -> impl Iterator<Item = u64> {
+        self.groups.get(group).into_iter().flat_map(|group| group.online.iter().copied())
     }
 
     pub fn members(&self, group: &str) -> impl Iterator<Item = &Route> {
@@ -157,6 +177,7 @@ impl Routes {
     /// The sessions that need work: their gateway is dead, their will is due, or they have messages for an online group.
     /// Also forgets those that have ended.
     pub fn due(&mut self, dead: &BTreeSet<String>, now_ms: u64) -> Vec<u64> {
+        self.busy_until_ms.retain(|_, until_ms| now_ms < *until_ms);
         let mut due = Vec::from_iter(self.timers.range(..=(now_ms, u64::MAX)).map(|(_, session)| *session));
         due.retain(|session| self.by_session[session].will_due_ms.is_some() || self.remove(*session).is_none());
         due.extend(dead.iter().filter_map(|gateway| self.held.get(gateway)).flatten());
@@ -195,12 +216,27 @@ mod tests {
     fn online_members_take_turns_and_a_standby_is_the_last_resort() {
         let (mut routes, group) = (Routes::default(), "$share/g/a");
         routes.apply(route(1, State::Offline, group));
-        assert_eq!(routes.choose(group), None);
+        assert_eq!(routes.choose(group, |_| true, 0), None);
         routes.apply(route(2, State::Standby, group));
-        assert_eq!((routes.choose(group).unwrap().session, routes.due(&BTreeSet::new(), 0)), (2, vec![]));
+        assert_eq!((routes.choose(group, |_| true, 0).unwrap().session, routes.due(&BTreeSet::new(), 0)), (2, vec![]));
         routes.apply(route(3, State::Online, group));
         routes.apply(route(4, State::Online, group));
-        assert_eq!([(); 3].map(|()| routes.choose(group).unwrap().session), [3, 4, 3]);
+        assert_eq!([(); 3].map(|()| routes.choose(group, |_| true, 0).unwrap().session), [3, 4, 3]);
         assert_eq!(routes.due(&BTreeSet::new(), 0), [2]);
+    }
+
+    #[test]
+    fn a_busy_member_comes_last_and_one_that_has_refused_never() {
+        let mut routes = Routes::default();
+        let group = "$queue/a";
+        routes.apply(route(1, State::Online, group));
+        routes.apply(route(2, State::Online, group));
+        routes.note_busy(1, 0);
+        let mut choose = |refusers: &[u64], now_ms| {
+            routes.choose(group, |session| !refusers.contains(&session), now_ms).map(|route| route.session)
+        };
+        assert_eq!([choose(&[], 0), choose(&[], 0), choose(&[2], 0)], [Some(2), Some(2), Some(1)]);
+        assert_eq!(choose(&[1, 2], 0), None);
+        assert_eq!([choose(&[], BUSY_MS), choose(&[], BUSY_MS)], [Some(2), Some(1)]);
     }
 }

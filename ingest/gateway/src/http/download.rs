@@ -1,5 +1,6 @@
 //! `GET /files/JOB/THING`: streams a job's file, or a range of it. The URL's signature is the only credential.
 
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,13 +14,14 @@ use http_body_util::{Either, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
-use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::{HttpConnection, HttpError, header, query};
+use crate::access::Way;
 use crate::gateway::Gateway;
-use crate::jobs::{self, files};
+use crate::jobs::files::{self, Grant};
+use crate::jobs::{self, Assignment};
 use crate::refusal::Refusal;
 
 /// A download holds one such read in memory, and briefly two.
@@ -32,12 +34,6 @@ const DOWNLOADS_PER_THING: usize = 8;
 const STALL_TIMEOUTS: u32 = 6;
 
 type Response = hyper::Response<Either<String, StreamBody<BoxStream<'static, Result<Frame<Bytes>, Refusal>>>>>;
-
-#[derive(Deserialize)]
-struct Grant {
-    expires: u64,
-    signature: String,
-}
 
 /// Counts against the limits until it is dropped.
 struct Download {
@@ -75,7 +71,7 @@ impl HttpConnection {
             quota.charge(&self.gateway.config, 0);
         }
         let denied = || HttpError::new(403, "the URL is not valid, or no longer: describe the execution for a new one");
-        let (thing, file) = authorize(&self.gateway, head).await?.ok_or_else(denied)?;
+        let (thing, file) = authorize(&self.gateway, head, self.address).await?.ok_or_else(denied)?;
         let (size, tag) = (file.size, format!("\"{}\"", file.sha256.escape_default()));
         let wanted = header(head, "range").filter(|_| header(head, "if-range").is_none_or(|known| known == tag));
         let range = wanted.and_then(|wanted| parse_range(wanted, size));
@@ -100,18 +96,31 @@ impl HttpConnection {
     }
 }
 
-/// A URL is good until it expires, its execution ends, or its thing is revoked.
-async fn authorize(gateway: &Gateway, head: &Parts) -> Result<Option<(String, JobFile)>, Refusal> {
+/// A URL is good until it expires, its execution ends, or a credential that it was made for is revoked.
+async fn authorize(gateway: &Gateway, head: &Parts, address: IpAddr) -> Result<Option<(String, JobFile)>, Refusal> {
     let names = head.uri.path().strip_prefix("/files/").and_then(|rest| rest.split_once('/'));
     let names = names.filter(|(job, thing)| check_name(job).and(check_name(thing)).is_ok());
     let grant = query::<Grant>(head).ok().filter(|grant| grant.expires > now_s());
-    let Some(((job, thing), Grant { expires, signature })) = names.zip(grant) else { return Ok(None) };
-    let pending = jobs::find(gateway, thing, job).await?.filter(|found| found.job.admits(found.execution.status));
-    let file =
-        pending.and_then(|found| found.job.file).filter(|file| files::is_signed(file, thing, expires, &signature));
-    let Some(file) = file else { return Ok(None) };
-    let is_active = gateway.table().thing(thing).await?.is_some_and(|stored| !stored.document.is_revoked());
-    Ok(is_active.then(|| (thing.to_owned(), file)))
+    let Some(((job, name), grant)) = names.zip(grant) else { return Ok(None) };
+    let Some(thing) = gateway.table().thing(name).await?.map(|stored| stored.document) else { return Ok(None) };
+    let found = jobs::find(gateway, name, &thing, job).await?;
+    let Some(Assignment { execution, job }) = found.filter(|found| found.job.admits(found.execution.status)) else {
+        return Ok(None);
+    };
+    let Some(file) = job.file.filter(|file| grant.is_signed(file, name, thing.id())) else { return Ok(None) };
+    let rights = gateway.rights().await?;
+    let mut valid = Vec::new();
+    for principal in jobs::valid_principals(gateway, name, &thing, address).await? {
+        if principal.allows(&rights, Way::Download, name) {
+            valid.push(principal.credential.tag());
+        }
+    }
+    let is_valid = match &grant.credentials {
+        Some(tags) => tags.split('.').all(|tag| valid.iter().any(|known| known == tag)),
+        // The release c9a1787e has made the execution, and its URLs name no credential.
+        None => execution.ids.is_none() && !valid.is_empty(),
+    };
+    Ok(is_valid.then(|| (name.to_owned(), file)))
 }
 
 /// `None`: not one range of bytes, so the header is ignored (RFC 9110, 14.2). An empty result can't be satisfied.

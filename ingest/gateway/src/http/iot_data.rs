@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use braid_devices::policy::Action;
 use braid_devices::shadow::{Operation, Request, Shadow};
 use braid_devices::topic::check_name;
 use bytes::Bytes;
@@ -14,7 +13,8 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{HttpError, Response, header, invalid, query, respond, retained};
+use super::{HttpError, Response, header, invalid, jobs_data, query, respond, retained};
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::message::{Message, Properties};
 use crate::principal::Principal;
@@ -24,7 +24,7 @@ use crate::router::{self, Route, Sender};
 /// AWS's default.
 const PAGE_SIZE: usize = 25;
 const NOT_SERVED: &str = "this call is not supported: the gateway serves POST /, POST /topics/TOPIC, \
-                          /things/THING/shadow, /retainedMessage, /mqtt and a part of AWS's iot API";
+                          /things/THING/shadow, /things/THING/jobs, /retainedMessage, /mqtt and a part of AWS's iot API";
 
 pub async fn call(
     gateway: &Arc<Gateway>,
@@ -36,27 +36,35 @@ pub async fn call(
     if let Some(topic) = path.strip_prefix("/retainedMessage/").filter(|_| head.method == "GET") {
         return retained::get(gateway, caller, topic).await;
     }
+    if let Some((thing, way, operation)) = jobs_data::find(&head.method, &path) {
+        caller.authorize(&*gateway.rights().await?, way, thing)?;
+        return jobs_data::call(gateway, caller, operation, head, &body).await;
+    }
     let shadow_of = path.strip_prefix("/things/").and_then(|rest| rest.strip_suffix("/shadow"));
     let list_of = path.strip_prefix("/api/things/shadow/ListNamedShadowsForThing/");
-    let (thing, operation, action) = match (head.method.as_str(), path.strip_prefix("/topics/"), shadow_of, list_of) {
+    let (thing, operation, way) = match (head.method.as_str(), path.strip_prefix("/topics/"), shadow_of, list_of) {
         ("POST", Some(topic), ..) => {
-            router::publish(gateway, caller, message(topic, head, body)?, Sender::Refusable, None).await.await?;
+            router::publish(gateway, caller, message(topic, head, body)?, Sender::Refusable, None)
+                .await
+                .receipt
+                .await?;
             return Ok(respond(200, &json!({ "message": "OK" })));
         }
         ("GET", ..) if path == "/retainedMessage" => return retained::list(gateway, caller, query(head)?).await,
         ("GET", _, _, Some(thing)) => return list_shadows(gateway, caller, thing, query(head)?).await,
-        ("GET", _, Some(thing), _) => (thing, Operation::Get, Action::GetThingShadow),
-        ("POST", _, Some(thing), _) => (thing, Operation::Update, Action::UpdateThingShadow),
-        ("DELETE", _, Some(thing), _) => (thing, Operation::Delete, Action::DeleteThingShadow),
+        ("GET", _, Some(thing), _) => (thing, Operation::Get, Way::GetShadow),
+        ("POST", _, Some(thing), _) => (thing, Operation::Update, Way::UpdateShadow),
+        ("DELETE", _, Some(thing), _) => (thing, Operation::Delete, Way::DeleteShadow),
         _ => return Err(invalid(NOT_SERVED)),
     };
     let request = Request::new(thing, query::<ShadowQuery>(head)?.name.as_deref(), operation).map_err(invalid)?;
-    caller.authorize(&*gateway.rights().await?, action, thing)?;
+    let rights = gateway.rights().await?;
+    let identity = caller.authorize(&rights, way, thing)?;
     // As on AWS, reading over HTTP tells no subscriber.
     let response = if operation == Operation::Get {
         crate::stored::shadow(gateway, &request, &body).await?
     } else {
-        let route = Route::new(gateway, caller.identity(), Sender::Refusable).await?;
+        let route = Route::new(gateway, rights, identity, Sender::Refusable);
         let (response, receipt) = route.shadow(&request, &body).await?;
         receipt.await?;
         response
@@ -124,7 +132,7 @@ async fn list_shadows(
     query: ListQuery,
 ) -> Result<Response, HttpError> {
     check_name(thing).map_err(invalid)?;
-    caller.authorize(&*gateway.rights().await?, Action::ListNamedShadowsForThing, thing)?;
+    caller.authorize(&*gateway.rights().await?, Way::ListShadows, thing)?;
     let prefix = format!("{thing}/");
     let shadows = gateway.table().list::<Shadow>(&prefix).await.map_err(Refusal::from)?;
     // The classic shadow's empty name sorts first, and is left out with it.

@@ -1,14 +1,16 @@
-//! The HTTP ports: AWS's `iot-data` and `iot` APIs, the funnel, and the way to MQTT over WebSocket.
+//! The HTTP ports: AWS's `iot-data`, `iot-jobs-data` and `iot` APIs, the funnel, and the way to MQTT over WebSocket.
 
 mod download;
 mod iot;
 mod iot_data;
+mod jobs_data;
 mod retained;
 mod signature;
 mod websocket;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -176,19 +178,27 @@ impl HttpConnection {
         let principal = Principal::new(credential, self.address, None);
         principal.authenticate(self.gateway.table()).await?;
         principal.thing().inspect(|thing| self.gateway.last_seen.note(thing));
+        let response = self.call(&principal, manages_registry, &head, body).await?;
+        assert!(principal.was_checked.load(Relaxed), "{} was served without a row in `access`", head.uri.path());
+        Ok(response)
+    }
+
+    async fn call(
+        &self,
+        caller: &Principal,
+        manages_registry: bool,
+        head: &Parts,
+        body: Bytes,
+    ) -> Result<Response, HttpError> {
         if head.method == Method::POST && head.uri.path() == "/" {
-            funnel::submit(&self.gateway, &principal, "http", &body).await?;
+            funnel::submit(&self.gateway, caller, "http", &body).await?;
             return Ok(hyper::Response::builder().status(StatusCode::NO_CONTENT).body(String::new()).expect("valid"));
         }
-        match iot::find(&head) {
-            None => iot_data::call(&self.gateway, &principal, &head, body).await,
-            Some((operation, name)) if manages_registry => {
-                operation.call(&self.gateway, &principal, name, &head, &body).await
-            }
-            Some(_) => {
-                Err(HttpError::new(403, "this call needs a key with manages_registry, or http_manages_registry"))
-            }
-        }
+        let Some((operation, name)) = iot::find(head) else {
+            return iot_data::call(&self.gateway, caller, head, body).await;
+        };
+        caller.authorize_registry(manages_registry)?;
+        operation.call(&self.gateway, caller, name, head, &body).await
     }
 
     fn upgrade(&self, head: &mut Parts, credential: Option<Credential>) -> Result<Response, HttpError> {

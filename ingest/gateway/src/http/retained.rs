@@ -4,12 +4,12 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use braid_devices::policy::Action;
 use braid_devices::topic::{TOPIC_BYTES_MAX, check_topic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{HttpError, Response, invalid, respond};
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::message::Message;
 use crate::principal::Principal;
@@ -28,10 +28,8 @@ pub struct ListQuery {
 pub async fn get(gateway: &Gateway, caller: &Principal, topic: &str) -> Result<Response, HttpError> {
     check_topic(topic).map_err(invalid)?;
     let rights = gateway.rights().await?;
-    caller.authorize(&rights, Action::GetRetainedMessage, topic)?;
-    if caller.is_denied(&rights, Action::Receive, topic) {
-        return Err(HttpError::new(403, format!("{} is denied iot:Receive on {topic:?}", caller.name())));
-    }
+    caller.authorize(&rights, Way::GetRetained, topic)?;
+    caller.authorize(&rights, Way::SeeRetained, topic)?;
     let found = retained::get(gateway, topic).await?;
     let (message, stored_ms) =
         found.ok_or_else(|| HttpError::new(404, format!("{topic:?} has no retained message")))?;
@@ -46,7 +44,7 @@ pub async fn get(gateway: &Gateway, caller: &Principal, topic: &str) -> Result<R
 
 pub async fn list(gateway: &Gateway, caller: &Principal, query: ListQuery) -> Result<Response, HttpError> {
     let rights = gateway.rights().await?;
-    caller.authorize(&rights, Action::ListRetainedMessages, "*")?;
+    caller.authorize(&rights, Way::ListRetained, "*")?;
     let size = query.max_results.unwrap_or(PAGE_SIZE_MAX);
     if !(1..=PAGE_SIZE_MAX).contains(&size) {
         return Err(invalid(format!("maxResults must be 1 to {PAGE_SIZE_MAX}")));
@@ -60,7 +58,7 @@ pub async fn list(gateway: &Gateway, caller: &Principal, query: ListQuery) -> Re
     loop {
         let messages;
         (messages, next) = retained::page(gateway, next.as_deref(), size - page.len()).await?;
-        let shown = messages.iter().filter(|(message, _)| !caller.is_denied(&rights, Action::Receive, &message.topic));
+        let shown = messages.iter().filter(|(message, _)| caller.allows(&rights, Way::SeeRetained, &message.topic));
         page.extend(shown.map(|(message, stored_ms)| summary(message, *stored_ms)));
         if page.len() == size || next.is_none() {
             break;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use braid_client::{Record, SequenceNumber};
 use braid_devices::now_s;
 use braid_devices::registry::ClientIdConflict;
-use braid_env::time::unix_ms;
+use braid_env::time::{unix_ms, wall_ms};
 
 use self::fights::Fights;
 use self::follow::{Poller, Role};
@@ -262,6 +262,7 @@ impl State {
                 }
             }
             Frame::Takeover { client_id, rivals } => self.fights.record(client_id, rivals, now_s()),
+            Frame::Busy { session } => routes.lock().unwrap().note_busy(session, wall_ms()),
             Frame::Heard { thing } => self.hear(&thing, arrival_s),
         }
     }

@@ -7,9 +7,9 @@ use braid_devices::jobs::{Job, Progress, label};
 use braid_devices::now_s;
 use serde_json::json;
 
+use crate::access::Identity;
 use crate::gateway::Gateway;
 use crate::message::Message;
-use crate::principal::Identity;
 use crate::refusal::Refusal;
 use crate::router::{self, Sender};
 
@@ -28,7 +28,7 @@ pub async fn announce_execution(gateway: &Arc<Gateway>, change: &Change) -> Resu
         "executionNumber": execution.number,
     });
     let topic = format!("$aws/events/jobExecution/{}/{operation}", execution.job);
-    router::emit(gateway, Identity::default(), Message::new(topic, event.to_string()), Sender::Refusable).await?;
+    router::emit(gateway, Identity::GATEWAY, Message::new(topic, event.to_string()), Sender::Refusable).await?;
     if change.is_retried { Ok(()) } else { super::topics::notify(gateway, execution).await }
 }
 
@@ -44,5 +44,5 @@ pub async fn announce_job(gateway: &Arc<Gateway>, name: &str, job: &Job, progres
         "progress": progress,
     });
     let topic = format!("$aws/events/job/{name}/{operation}");
-    router::emit(gateway, Identity::default(), Message::new(topic, event.to_string()), Sender::Refusable).await
+    router::emit(gateway, Identity::GATEWAY, Message::new(topic, event.to_string()), Sender::Refusable).await
 }

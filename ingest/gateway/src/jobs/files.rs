@@ -13,8 +13,8 @@ use std::sync::Mutex;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use braid_devices::jobs::JobFile;
-use braid_devices::jobs::execution::Execution;
 use braid_devices::now_s;
+use braid_devices::thing_id::ThingId;
 use braid_env::bucket::Bucket;
 use braid_s3::{Address, Credentials, Options, S3};
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use rustix::fs::OFlags;
 use serde::Deserialize;
 use tokio::time::timeout;
 
+use super::Recipient;
 use crate::Fatal;
 use crate::gateway::Gateway;
 use crate::refusal::Refusal;
@@ -118,19 +119,38 @@ impl Files {
     }
 
     /// Every gateway honors its path and query.
-    pub fn url(&self, Execution { thing, job, .. }: &Execution, file: &JobFile) -> String {
-        let expires_s = now_s() + file.url_valid_s;
-        let (key, text) = signing_input(file, thing, expires_s);
+    pub fn url(&self, job: &str, recipient: &Recipient, file: &JobFile) -> String {
+        let Recipient { name, thing, credentials } = recipient;
+        let expires = now_s().saturating_add(file.url_valid_s);
+        let grant = Grant { expires, credentials: Some(credentials.clone()), signature: String::new() };
+        let (key, text) = grant.signing_input(file, name, thing.id());
         let signature = BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&key, text.as_bytes()));
-        format!("{}/files/{job}/{thing}?expires={expires_s}&signature={signature}", self.url)
+        format!("{}/files/{job}/{name}?expires={expires}&credentials={credentials}&signature={signature}", self.url)
     }
 }
 
-pub fn is_signed(file: &JobFile, thing: &str, expires_s: u64, signature: &str) -> bool {
-    let (key, text) = signing_input(file, thing, expires_s);
-    BASE64_URL_SAFE_NO_PAD.decode(signature).is_ok_and(|tag| hmac::verify(&key, text.as_bytes(), &tag).is_ok())
+/// The query of a file's URL.
+#[derive(Deserialize)]
+pub struct Grant {
+    pub expires: u64,
+    /// See [`Recipient::credentials`]. The URLs of the release c9a1787e have none.
+    pub credentials: Option<String>,
+    signature: String,
 }
 
-fn signing_input(file: &JobFile, thing: &str, expires_s: u64) -> (hmac::Key, String) {
-    (hmac::Key::new(hmac::HMAC_SHA256, file.secret.as_bytes()), format!("{thing}/{expires_s}"))
+impl Grant {
+    pub fn is_signed(&self, file: &JobFile, thing: &str, id: ThingId) -> bool {
+        let (key, text) = self.signing_input(file, thing, id);
+        BASE64_URL_SAFE_NO_PAD
+            .decode(&self.signature)
+            .is_ok_and(|tag| hmac::verify(&key, text.as_bytes(), &tag).is_ok())
+    }
+
+    fn signing_input(&self, file: &JobFile, thing: &str, id: ThingId) -> (hmac::Key, String) {
+        let text = match &self.credentials {
+            Some(credentials) => format!("{thing}/{}/{}/{credentials}", self.expires, id.0),
+            None => format!("{thing}/{}", self.expires),
+        };
+        (hmac::Key::new(hmac::HMAC_SHA256, file.secret.as_bytes()), text)
+    }
 }

@@ -2,13 +2,15 @@
 //!
 //! A rollout learns of its own writes as of any others, from the outbox. So a write with an unknown outcome needs no care.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
-use braid_devices::jobs::execution::{self, Execution, GROUPS, Status, Update, hash};
+use braid_devices::jobs::execution::{self, Execution, GROUPS, Ids, Status, Update, hash};
 use braid_devices::jobs::{Job, JobStatus, Progress, Report, Targets};
 use braid_devices::registry::Thing;
 use braid_devices::table::{Revision, Table, TableError, Write};
+use braid_devices::thing_id::ThingId;
 use braid_env::time::wall_ms;
+use braid_table_client::BATCH_MAX;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::scheduler::{Term, WRITES_MAX};
@@ -27,9 +29,9 @@ pub struct Rollout {
     name: String,
     pub id: String,
     /// Things without an execution. In the order of their hashes, a round writes to few partitions.
-    waiting: BTreeSet<(u8, String)>,
+    waiting: BTreeMap<(u8, String), Option<ThingId>>,
     executions: HashMap<String, Tracked>,
-    /// Things that were deleted, or revoked before their turn.
+    /// Things that were deleted, or were no targets any more before they started.
     removed: u64,
     last_queued_ms: u64,
     /// When the rate allows the next thing. `None` before this scheduler's first release.
@@ -39,6 +41,7 @@ pub struct Rollout {
 }
 
 struct Tracked {
+    thing_id: Option<ThingId>,
     version: u64,
     status: Status,
     deadline_ms: Option<u64>,
@@ -48,13 +51,41 @@ impl Rollout {
     pub async fn load(table: &Table, name: &str, job: &Job) -> Result<Rollout, TableError> {
         let mut rollout = Rollout { name: name.to_owned(), id: job.id.clone(), ..Rollout::default() };
         let targets = table.list::<Targets>(&format!("{name}/{}/", job.id)).await?;
-        rollout.set_targets(targets.into_iter().flat_map(|targets| targets.document.0));
+        rollout.set_targets(targets.into_iter().flat_map(|targets| targets.things()));
         Ok(rollout)
     }
 
-    pub fn set_targets(&mut self, things: impl IntoIterator<Item = String>) {
-        let new = things.into_iter().filter(|thing| !self.executions.contains_key(thing));
-        self.waiting = new.map(|thing| (hash(&thing), thing)).collect();
+    fn set_targets(&mut self, things: impl IntoIterator<Item = (String, Option<ThingId>)>) {
+        let new = things.into_iter().filter(|(thing, _)| !self.executions.contains_key(thing));
+        self.waiting = new.map(|(thing, id)| ((hash(&thing), thing), id)).collect();
+    }
+
+    /// Takes the things that match a continuous job now. Removes the queued executions of those that have left it, and the
+    /// executions that would keep a namesake from getting its own.
+    pub async fn follow(
+        &mut self,
+        table: &Table,
+        job: &Job,
+        found: BTreeMap<String, ThingId>,
+    ) -> Result<(), TableError> {
+        let is_suspect = |(name, tracked): &(&String, &Tracked)| match found.get(*name) {
+            Some(id) => tracked.thing_id.is_some_and(|tracked_id| tracked_id != *id),
+            None => tracked.status == Status::Queued,
+        };
+        let suspects = Vec::from_iter(self.executions.iter().filter(is_suspect).map(|(name, _)| name.clone()));
+        self.set_targets(found.into_iter().map(|(name, id)| (name, Some(id))));
+        for names in suspects.chunks(BATCH_MAX) {
+            let things = table.get_many::<Thing>(names).await?;
+            let mut removals = Vec::new();
+            for name in names.iter().filter(|name| things.unreadable.iter().all(|thing| thing.name != **name)) {
+                let thing = things.readable.iter().find(|thing| thing.name == *name).map(|thing| &thing.document);
+                let is_stray = move |execution: &Execution| thing.is_none_or(|thing| !execution.is_open_to(thing, job));
+                let item = execution::name(name, &self.name);
+                removals.push(async move { table.remove_execution(&item, is_stray).await });
+            }
+            stream::iter(removals).buffer_unordered(ENDS_AT_ONCE).try_collect::<()>().await?;
+        }
+        Ok(())
     }
 
     /// Ignores an execution that is older than the known one.
@@ -64,7 +95,8 @@ impl Rollout {
             self.removed += u64::from(self.executions.remove(thing).is_some());
         } else if self.executions.get(thing).is_none_or(|known| known.version < version) {
             self.waiting.remove(&(hash(thing), thing.clone()));
-            self.executions.insert(thing.clone(), Tracked { version, status, deadline_ms });
+            let thing_id = execution.ids.as_ref().map(|ids| ids.thing);
+            self.executions.insert(thing.clone(), Tracked { thing_id, version, status, deadline_ms });
             self.last_queued_ms = self.last_queued_ms.max(execution.queued_ms);
         }
     }
@@ -147,21 +179,20 @@ impl Rollout {
         let first_ms = now_ms.max(self.last_queued_ms as f64 + interval_ms);
         let turn_ms = self.next_turn_ms.unwrap_or(first_ms).max(now_ms - BURST_MS);
         let turns = ((now_ms - turn_ms) / interval_ms + 1.0) as usize;
-        let due = Vec::from_iter(self.waiting.iter().take(turns).map(|(_, thing)| thing.clone()));
+        let due = Vec::from_iter(self.waiting.keys().take(turns).map(|(_, thing)| thing.clone()));
         self.next_turn_ms = Some(turn_ms + due.len() as f64 * interval_ms);
-        let is_target = |thing: &Thing| match &job.follows {
-            Some(selector) => selector.matches(thing),
-            None => !thing.is_revoked(),
-        };
         for names in due.chunks(WRITES_MAX / 2) {
             let things = term.gateway.table().get_many::<Thing>(names).await?.readable;
             let mut groups = BTreeMap::<u8, Vec<Write>>::new();
             for name in names {
-                if things.iter().any(|thing| thing.name == *name && is_target(&thing.document)) {
-                    let creation = Execution::new(name, &self.name, wall_ms()).creation();
+                let key = (hash(name), name.clone());
+                let thing = things.iter().find(|thing| thing.name == *name).map(|thing| &thing.document);
+                if let Some(thing) = thing.filter(|thing| job.targets(thing, self.waiting[&key])) {
+                    let ids = Some(Ids { thing: thing.id(), job: job.id.clone() });
+                    let creation = Execution { ids, ..Execution::new(name, &self.name, wall_ms()) }.creation();
                     groups.entry(hash(name) % GROUPS).or_default().extend(creation);
                 } else {
-                    self.waiting.remove(&(hash(name), name.clone()));
+                    self.waiting.remove(&key);
                     self.removed += 1;
                 }
             }

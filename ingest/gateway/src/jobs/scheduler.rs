@@ -3,7 +3,7 @@
 //! Invariant: the copy misses no change. A new scheduler fences its predecessor in every group, and then reads the executions.
 //! From then on, only it can remove a change from the outbox. So safety does not depend on the lease, or on clocks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -200,7 +200,7 @@ impl Scheduler<'_> {
 
     /// Finds the things of all continuous jobs in one pass.
     async fn search(&mut self, jobs: &BTreeMap<String, Job>) -> Result<(), TableError> {
-        let searches = jobs.iter().filter_map(|(name, job)| Some((name, job.follows.as_ref()?, BTreeSet::new())));
+        let searches = jobs.iter().filter_map(|(name, job)| Some((name, job.follows.as_ref()?, BTreeMap::new())));
         let (mut searches, mut pause) = (Vec::from_iter(searches), SEARCH_PAUSE);
         if searches.is_empty() || Instant::now() < self.next_search {
             return Ok(());
@@ -209,13 +209,14 @@ impl Scheduler<'_> {
             pause += SEARCH_PAUSE_PER_THING * page.readable.len() as u32;
             for (_, selector, found) in &mut searches {
                 let matching = page.readable.iter().filter(|thing| selector.matches(&thing.document));
-                found.extend(matching.map(|thing| thing.name.clone()));
+                found.extend(matching.map(|thing| (thing.name.clone(), thing.document.id())));
             }
             Ok(())
         });
         visit.await?;
         for (name, _, found) in searches {
-            self.rollouts.get_mut(name).expect("it is loaded").set_targets(found);
+            let rollout = self.rollouts.get_mut(name).expect("it is loaded");
+            rollout.follow(self.term.gateway.table(), &jobs[name], found).await?;
         }
         self.next_search = Instant::now() + pause;
         Ok(())

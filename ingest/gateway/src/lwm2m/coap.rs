@@ -1,6 +1,8 @@
 //! CoAP with one address: retransmission (RFC 7252) and blocks (RFC 7959). `coap-lite` encodes the messages.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use super::dtls::Session;
+use crate::drops::Dropped;
 use crate::refusal::Refusal;
 
 /// RFC 7252, section 4.8.
@@ -51,6 +54,13 @@ pub fn status(code: u8) -> ResponseType {
     if let MessageClass::Response(status) = code.into() { status } else { ResponseType::UnKnown }
 }
 
+/// A message that the uplink must store or acknowledge.
+pub struct Incoming {
+    pub packet: Packet,
+    /// It responds to the gateway's current request.
+    pub is_response: bool,
+}
+
 pub struct Link {
     socket: Arc<UdpSocket>,
     pub address: SocketAddr,
@@ -59,21 +69,25 @@ pub struct Link {
     pub allowance: Mutex<Option<usize>>,
     /// The device listens now, so a request need not wait for its next retransmission.
     pub listens: Notify,
+    message_id: AtomicU16,
     /// Locked for a whole exchange: a device gets one request at a time.
-    message_id: tokio::sync::Mutex<u16>,
+    turn: tokio::sync::Mutex<()>,
+    is_closed: AtomicBool,
     pending: Mutex<Option<(Packet, mpsc::Sender<Packet>)>>,
 }
 
 impl Link {
     pub fn new(socket: Arc<UdpSocket>, address: SocketAddr, dtls: Option<Session>) -> Link {
-        let (allowance, message_id) = (dtls.is_none().then_some(0).into(), (random::u64() as u16).into());
+        let allowance = dtls.is_none().then_some(0).into();
         Link {
             socket,
             address,
             dtls: dtls.map(Mutex::new),
             allowance,
             listens: Notify::new(),
-            message_id,
+            message_id: (random::u64() as u16).into(),
+            turn: ().into(),
+            is_closed: false.into(),
             pending: None.into(),
         }
     }
@@ -96,23 +110,45 @@ impl Link {
         self.send_datagrams(datagram).await;
     }
 
-    /// Passes a response to its request. Returns what the uplink must store or acknowledge.
-    pub fn receive(&self, bytes: &[u8]) -> Option<Packet> {
-        let packet = parse(bytes)?;
+    /// Passes a response to its request.
+    pub fn receive(&self, bytes: &[u8]) -> Option<Incoming> {
+        let Some(packet) = parse(bytes) else {
+            Dropped::Malformed.count();
+            return None;
+        };
         self.allowance.lock().unwrap().iter_mut().for_each(|allowance| *allowance += bytes.len());
         let is_reply = matches!(packet.header.get_type(), MessageType::Acknowledgement | MessageType::Reset);
+        let mut is_response = false;
         if let Some((request, responses)) = &*self.pending.lock().unwrap() {
             let has_id = is_reply && packet.header.message_id == request.header.message_id;
-            let is_response = match packet.header.code {
+            let fits = match packet.header.code {
                 MessageClass::Empty => has_id,
                 MessageClass::Request(_) => false,
                 _ => packet.get_token() == request.get_token() && (has_id || !is_reply),
             };
-            if is_response {
-                let _ = responses.try_send(packet.clone());
-            }
+            is_response = fits && responses.try_send(packet.clone()).is_ok();
         }
-        (!is_reply || number(&packet, CoapOption::Observe).is_some()).then_some(packet)
+        (!is_reply || number(&packet, CoapOption::Observe).is_some()).then_some(Incoming { packet, is_response })
+    }
+
+    /// The response to a request, of the request's type (RFC 7252, section 5.2.3).
+    pub fn response(&self, to: &Packet, status: ResponseType) -> Packet {
+        let mut packet = response(to, status);
+        if to.header.get_type() == MessageType::NonConfirmable {
+            packet.header.set_type(MessageType::NonConfirmable);
+            packet.header.message_id = self.message_id.fetch_add(1, Relaxed);
+        }
+        packet
+    }
+
+    /// Nothing is received any more, so requests fail at once.
+    pub fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+        self.abandon_call();
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
     }
 
     /// A device that has restarted would take a retransmission for a new request.
@@ -122,9 +158,11 @@ impl Link {
 
     /// Succeeds with a response of the class 2.
     pub async fn call(&self, mut request: Packet) -> Result<Packet, CallError> {
-        let mut message_id = self.message_id.lock().await;
-        *message_id = message_id.wrapping_add(1);
-        request.header.message_id = *message_id;
+        let _turn = self.turn.lock().await;
+        if self.is_closed() {
+            return Err(CallError::Silent);
+        }
+        request.header.message_id = self.message_id.fetch_add(1, Relaxed);
         let (sender, mut responses) = mpsc::channel(4);
         *self.pending.lock().unwrap() = Some((request.clone(), sender));
         let first_wait = Duration::from_millis(ACK_TIMEOUT_MS + random::below(ACK_TIMEOUT_MS / 2));
@@ -259,6 +297,13 @@ pub fn parse(bytes: &[u8]) -> Option<Packet> {
     // An option of one byte takes fifty in memory.
     let is_small = |packet: &Packet| packet.options().map(|(_, values)| values.len()).sum::<usize>() <= 32;
     Packet::from_bytes(bytes).ok().filter(|packet| packet.header.get_version() == 1 && is_small(packet))
+}
+
+/// Whether it has an option that the receiver must understand, and that the gateway does not (RFC 7252, section 5.4.1).
+pub fn has_unknown_critical_option(packet: &Packet) -> bool {
+    use CoapOption::{Accept, Block1, Block2, UriHost, UriPath, UriPort, UriQuery};
+    let known = [UriHost, UriPort, UriPath, UriQuery, Accept, Block2, Block1].map(u16::from);
+    packet.options().any(|(number, _)| number % 2 == 1 && !known.contains(number))
 }
 
 pub fn request(method: RequestType, path: &Path) -> Packet {

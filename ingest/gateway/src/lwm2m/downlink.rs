@@ -66,8 +66,13 @@ impl Downlink<'_> {
     /// Returns whether a job is under way.
     async fn work(&self, device: &Device) -> Result<bool, CallError> {
         let peer = self.peer;
-        if peer.must_observe.swap(false, Relaxed) {
-            self.observe_again(device).await.inspect_err(|_| peer.must_observe.store(true, Relaxed))?;
+        let must_observe = peer.must_observe.swap(false, Relaxed);
+        let has_new_objects = peer.has_new_objects.swap(false, Relaxed);
+        for (path, observation) in &device.observations {
+            let is_listed = self.registration.objects.iter().any(|object| object.0[0] == path.0[0]);
+            if must_observe || observation.is_ended && has_new_objects && is_listed {
+                self.observe_again(path, observation).await.inspect_err(|_| peer.must_observe.store(true, Relaxed))?;
+            }
         }
         for request in device.requests.iter().filter(|request| request.expires_s > now_s()) {
             let is_execute = matches!(request.operation, Operation::Execute { .. });
@@ -100,12 +105,14 @@ impl Downlink<'_> {
         Ok(self.peer.authorize().await?)
     }
 
-    async fn observe_again(&self, device: &Device) -> Result<(), CallError> {
-        for (path, observation) in &device.observations {
-            self.prepare(false).await?;
-            if let Err(error) = unless_transient(self.observe(path, observation).await)? {
-                self.peer.publish("values", json!({ "path": path, "error": error.to_string() })).await?;
-            }
+    async fn observe_again(&self, path: &Path, observation: &Observation) -> Result<(), CallError> {
+        self.prepare(false).await?;
+        let observed = unless_transient(self.observe(path, observation).await)?;
+        if observation.is_ended != observed.is_err() {
+            self.peer.change(|device| device.set_ended(path, observed.is_err())).await?;
+        }
+        if let Err(error) = observed {
+            self.peer.report("values", json!({ "path": path, "error": error.to_string() })).await?;
         }
         Ok(())
     }
@@ -123,7 +130,8 @@ impl Downlink<'_> {
             Operation::Observe { attributes } => {
                 let old = self.peer.device().await?.observations.remove(path);
                 let token = old.as_ref().map_or_else(random::u64, |old| old.token);
-                let new = Observation { token, value_type: *value_type, attributes: attributes.clone() };
+                let new =
+                    Observation { token, value_type: *value_type, attributes: attributes.clone(), is_ended: false };
                 // First, so that the uplink knows the first notification.
                 self.store_observation(path, Some(&new)).await?;
                 let values = async { self.values(path, &self.observe(path, &new).await?, *value_type).await }.await;
@@ -155,7 +163,7 @@ impl Downlink<'_> {
                 Outcome::Unknown => ("unknown", None, None),
             };
             let document = json!({ "requestId": request.id, "path": request.path, "status": status, "values": values, "error": error });
-            peer.publish("response", document).await?;
+            peer.report("response", document).await?;
         }
         let (name, reply) =
             (format!("{}/{}", peer.thing, request.id), Reply { outcome, expires_s: now_s() + UNREAD_EXPIRY_S });
@@ -218,10 +226,10 @@ impl Downlink<'_> {
         value_type: Option<Type>,
     ) -> Result<Map<String, Value>, CallError> {
         let payload = self.peer.link.whole_payload(path, response).await?;
-        let mut readings =
+        let readings =
             content::decode(coap::format(response), &payload, path, value_type).map_err(CallError::Invalid)?;
         // The newest value of each path wins.
-        let current = readings.remove(&None);
-        Ok(readings.into_values().chain(current).flatten().collect())
+        let (current, earlier): (Vec<_>, Vec<_>) = readings.into_iter().partition(|(time_ms, _)| time_ms.is_none());
+        Ok(earlier.into_iter().chain(current).flat_map(|(_, values)| values).collect())
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! The execution's details hold the step, so any gateway goes on after the device has restarted:
 //! ```text
-//! push ─▶ verify ─▶ execute ─▶ install
+//! push ─▶ verify ─▶ executing ─▶ install
 //! ```
-//! Invariant: a job succeeds only if the device reports success after this execution's package was in the state Downloaded.
+//! Invariants: a job succeeds only if the device reports success after this execution's package was in the state Downloaded.
+//! `executing` is stored before the Execute is sent, so an attempt sends at most one, also to a device that restarts on it.
 
 use braid_devices::jobs::JobFile;
 use braid_devices::jobs::execution::{Execution, Status, Update};
@@ -15,7 +16,7 @@ use ring::digest::{Context, SHA256};
 
 use super::coap::{self, BLOCK_BYTES, Block, CallError};
 use super::downlink::{Downlink, unless_transient};
-use crate::jobs::{self, Assignment};
+use crate::jobs::{self, Assignment, Recipient};
 use crate::refusal::Refusal;
 
 const PACKAGE: u16 = 0;
@@ -35,7 +36,8 @@ const PART_BYTES: usize = 64 * BLOCK_BYTES;
 /// Does what can be done without waiting. Returns whether there was a job.
 pub async fn advance(downlink: &Downlink<'_>) -> Result<bool, CallError> {
     let peer = downlink.peer;
-    let pending = jobs::pending(&peer.gateway, &peer.thing).await?;
+    let recipient = Recipient::new(&peer.principal)?;
+    let pending = jobs::pending(&peer.gateway, &recipient.name, &recipient.thing).await?;
     // The thing may take its other jobs over MQTT.
     let is_firmware = |found: &Assignment| found.job.document.get("operation").is_some_and(|name| name == "firmware");
     let Some(Assignment { execution, job }) = pending.into_iter().find(is_firmware) else { return Ok(false) };
@@ -70,15 +72,23 @@ impl Run<'_> {
                 ("verify", IDLE, _) | (_, _, 2..) => {
                     return Err(coap::invalid(&format!("reports the Update Result {result}")));
                 }
-                ("verify", DOWNLOADED, _) => "execute",
-                ("execute", DOWNLOADED, _) => {
-                    self.downlink.peer.link.call(coap::request(Post, &resource(UPDATE))).await.map(|_| "install")?
+                // The release c9a1787e stores `execute` before it has sent one.
+                ("verify" | "execute", DOWNLOADED, _) => self.execute().await.map(|()| "install")?,
+                ("executing", DOWNLOADED, _) => {
+                    return Err(coap::invalid("has neither responded to the Execute nor begun the update"));
                 }
-                ("execute" | "install", IDLE, SUCCESS) => return self.record(Status::Succeeded, "step", "done").await,
+                ("execute" | "executing" | "install", IDLE, SUCCESS) => {
+                    return self.record(Status::Succeeded, "step", "done").await;
+                }
                 _ => return Ok(()),
             };
             self.record(Status::InProgress, "step", next).await?;
         }
+    }
+
+    async fn execute(&mut self) -> Result<(), CallError> {
+        self.record(Status::InProgress, "step", "executing").await?;
+        self.downlink.peer.link.call(coap::request(Post, &resource(UPDATE))).await.map(drop)
     }
 
     async fn read(&self, id: u16) -> Result<u64, CallError> {
@@ -117,7 +127,8 @@ impl Run<'_> {
         let (peer, details) = (self.downlink.peer, Some([(key.into(), value.into())].into()));
         peer.authorize().await?;
         let update = Update { status, details, expected_version: Some(self.execution.version), ..Update::default() };
-        let updated = jobs::update(&peer.gateway, &peer.thing, &self.execution.job, &update).await?;
+        let updated =
+            jobs::update(&peer.gateway, &Recipient::new(&peer.principal)?, &self.execution.job, &update).await?;
         self.execution = updated.map_err(|rejection| Refusal::Unavailable(rejection.message))?.execution;
         Ok(())
     }

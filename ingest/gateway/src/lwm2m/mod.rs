@@ -10,13 +10,14 @@ mod coap;
 mod downlink;
 mod dtls;
 mod firmware;
+mod inbox;
 mod peer;
 mod uplink;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use braid_devices::authority::Authority;
@@ -31,14 +32,16 @@ use tracing::{debug, info};
 
 use self::coap::Link;
 use self::dtls::{ClientRandom, Greeting, Listener};
+use self::inbox::Budget;
 use self::peer::Peer;
 use crate::Fatal;
+use crate::drops::{self, Dropped};
 use crate::gateway::Gateway;
 
 /// More than an Ethernet frame. Larger payloads come in blocks.
 const DATAGRAM_BYTES_MAX: usize = 2_048;
-/// For each peer. CoAP sends a confirmable message again if it is dropped.
-const QUEUED_DATAGRAMS_MAX: usize = 16;
+/// For a peer that has not authenticated. Afterwards its task takes them at once, and `inbox` has the limits.
+const STRANGER_DATAGRAMS_MAX: usize = 16;
 /// Peers that have not authenticated yet, on each port.
 const STRANGERS_MAX: usize = 1_024;
 const STRANGERS_PER_ADDRESS_MAX: usize = 64;
@@ -49,6 +52,7 @@ struct Server {
     cipher: PskCipher,
     /// The newest session of each thing.
     peers: Mutex<HashMap<String, Arc<Peer>>>,
+    inbox_budget: Budget,
 }
 
 /// Returns the loops to run: none, unless a port is configured.
@@ -58,13 +62,18 @@ pub async fn open(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Vec<B
         return Ok(Vec::new());
     }
     gateway.registry.require_lwm2m_layout().await?;
-    let server =
-        Arc::new(Server { gateway: gateway.clone(), cipher: PskCipher::new(authority)?, peers: Mutex::default() });
+    let server = Arc::new(Server {
+        gateway: gateway.clone(),
+        cipher: PskCipher::new(authority)?,
+        peers: Mutex::default(),
+        inbox_budget: Budget::default(),
+    });
     let mut loops = vec![poll_wakeups(server.clone()).boxed()];
     for (setting, address, has_dtls) in [("lwm2m_listen", secure, true), ("plain_lwm2m_listen", plain, false)] {
         let Some(address) = address else { continue };
         let socket = UdpSocket::bind(address).await.map_err(|error| format!("{setting} {address}: {error}"))?;
         info!("{setting}: {}", socket.local_addr()?);
+        loops.push(drops::watch_socket(&socket).boxed());
         loops.push(serve(server.clone(), Arc::new(socket), has_dtls.then(Listener::new).transpose()?).boxed());
     }
     Ok(loops)
@@ -74,6 +83,18 @@ pub async fn open(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Vec<B
 struct Route {
     datagrams: mpsc::Sender<Vec<u8>>,
     client_random: Option<ClientRandom>,
+    /// It lasts until the peer has authenticated.
+    stranger: Weak<Stranger>,
+}
+
+impl Route {
+    fn forward(&self, datagram: &[u8]) {
+        let queued = self.datagrams.max_capacity() - self.datagrams.capacity();
+        let has_room = queued < STRANGER_DATAGRAMS_MAX || self.stranger.strong_count() == 0;
+        if !has_room || self.datagrams.try_send(datagram.to_vec()).is_err() {
+            Dropped::QueueFull.count();
+        }
+    }
 }
 
 /// `dtls` is `None` on the unencrypted port.
@@ -81,12 +102,16 @@ async fn serve(server: Arc<Server>, socket: Arc<UdpSocket>, mut dtls: Option<Lis
     let (mut routes, mut sweep_at) = (HashMap::<SocketAddr, Route>::new(), STRANGERS_MAX);
     let (strangers, mut buffer) = (Arc::default(), [0; DATAGRAM_BYTES_MAX + 1]);
     loop {
-        let Ok((bytes @ ..=DATAGRAM_BYTES_MAX, address)) = socket.recv_from(&mut buffer).await else { continue };
+        let Ok((bytes, address)) = socket.recv_from(&mut buffer).await else { continue };
+        if bytes > DATAGRAM_BYTES_MAX {
+            Dropped::TooLarge.count();
+            continue;
+        }
         let datagram = &buffer[..bytes];
         let client_random = dtls.as_ref().and_then(|_| dtls::client_random(datagram));
         let route = routes.get(&address).filter(|route| !route.datagrams.is_closed());
         if let Some(route) = route.filter(|route| client_random.is_none() || client_random == route.client_random) {
-            let _ = route.datagrams.try_send(datagram.to_vec());
+            route.forward(datagram);
             continue;
         }
         let (session, flight) = match dtls.as_mut().map(|dtls| dtls.greet(address, datagram, Instant::now())) {
@@ -96,18 +121,24 @@ async fn serve(server: Arc<Server>, socket: Arc<UdpSocket>, mut dtls: Option<Lis
             }
             Some(Some(Greeting::Verified(session, flight))) => (Some(session), flight),
             None if uplink::claim(datagram).is_some() => (None, Vec::new()),
-            _ => continue,
+            _ => {
+                Dropped::NoSession.count();
+                continue;
+            }
         };
-        let Some(stranger) = Stranger::admit(&strangers, address.ip()) else { continue };
+        let Some(stranger) = Stranger::admit(&strangers, address.ip()).map(Arc::new) else {
+            Dropped::NoSession.count();
+            continue;
+        };
         if routes.len() >= sweep_at {
             routes.retain(|_, route| !route.datagrams.is_closed());
             sweep_at = routes.len() + STRANGERS_MAX;
         }
-        let (datagrams, received) = mpsc::channel(QUEUED_DATAGRAMS_MAX);
+        let (datagrams, received) = mpsc::channel(inbox::MESSAGES_MAX);
         if session.is_none() {
             let _ = datagrams.try_send(datagram.to_vec());
         }
-        routes.insert(address, Route { datagrams, client_random });
+        routes.insert(address, Route { datagrams, client_random, stranger: Arc::downgrade(&stranger) });
         let link = Link::new(socket.clone(), address, session);
         link.send_datagrams(flight).await;
         tokio::spawn(peer::run(server.clone(), link, received, stranger));

@@ -7,22 +7,24 @@ use std::sync::{Arc, Mutex};
 
 use braid_devices::lwm2m::credential::Credential;
 use braid_devices::lwm2m::{Device, Registration};
-use braid_devices::table::Tag;
 use braid_devices::topic::check_name;
 use braid_env::random;
 use braid_env::time::wall_ms;
-use coap_lite::{Packet, ResponseType};
+use coap_lite::ResponseType;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::info;
 
-use super::coap::{self, Link};
+use super::coap::Link;
 use super::dtls::{self, HANDSHAKE_TIMEOUT, Psk};
-use super::{QUEUED_DATAGRAMS_MAX, Server, Stranger, downlink, uplink};
+use super::inbox::Inbox;
+use super::{Server, Stranger, downlink, uplink};
+use crate::access::Way;
+use crate::drops::Dropped;
 use crate::gateway::Gateway;
 use crate::message::Message;
-use crate::principal::Identity;
+use crate::principal::{self, Principal};
 use crate::refusal::{Refusal, shortened};
 use crate::router::{self, Sender};
 
@@ -35,30 +37,32 @@ pub struct Peer {
     pub link: Link,
     pub thing: String,
     pub session: u64,
-    credential: Credential,
-    /// The revision of the rights at which the credential was last found valid.
-    authorized_at: Mutex<Option<Option<Tag>>>,
+    pub principal: Principal,
     pub last_heard: Mutex<Instant>,
     /// The device may have forgotten its observations.
     pub must_observe: AtomicBool,
+    /// The device has listed its objects again, so the observations that it has ended may work.
+    pub has_new_objects: AtomicBool,
     /// Wakes the downlink.
     pub work: Notify,
     pub end: Notify,
 }
 
-pub async fn run(server: Arc<Server>, link: Link, mut datagrams: Datagrams, stranger: Stranger) {
-    let (packets, received) = mpsc::channel(QUEUED_DATAGRAMS_MAX);
-    let authenticated = timeout(HANDSHAKE_TIMEOUT, authenticate(&server, &link, &mut datagrams, &packets)).await;
-    let Ok(Some((thing, credential))) = authenticated else { return };
+pub async fn run(server: Arc<Server>, link: Link, mut datagrams: Datagrams, stranger: Arc<Stranger>) {
+    let (mut inbox, received) = Inbox::new(server.inbox_budget.clone());
+    let authenticated = timeout(HANDSHAKE_TIMEOUT, authenticate(&server, &link, &mut datagrams, &mut inbox)).await;
+    let Ok(Some((thing, key))) = authenticated else { return };
+    let credential =
+        principal::Credential::Lwm2m { thing: thing.clone(), id: key.id(), is_proved: link.dtls.is_some() };
     let peer = Arc::new(Peer {
         gateway: server.gateway.clone(),
+        principal: Principal::for_thing(credential, link.address.ip().to_canonical()),
         link,
         thing,
         session: random::u64(),
-        credential,
-        authorized_at: None.into(),
         last_heard: Instant::now().into(),
         must_observe: true.into(),
+        has_new_objects: false.into(),
         work: Notify::new(),
         end: Notify::new(),
     });
@@ -66,36 +70,34 @@ pub async fn run(server: Arc<Server>, link: Link, mut datagrams: Datagrams, stra
         older.end.notify_one();
     }
     drop(stranger);
-    if let Ok(_slot) = server.gateway.slots.try_acquire() {
-        // Boxed, so that a stranger's task is small.
+    let Ok(_slot) = server.gateway.slots.try_acquire() else {
+        Dropped::NoSession.count();
+        return peer.close(&server).await;
+    };
+    let session = async {
         tokio::select! {
-            () = peer.read(datagrams, packets) => {}
-            () = Box::pin(uplink::run(&peer, received)) => {}
-            () = Box::pin(downlink::run(&peer)) => {}
+            biased;
+            () = peer.read(datagrams, inbox) => {}
             () = peer.end.notified() => {}
+            () = Box::pin(downlink::run(&peer)) => {}
         }
-    }
-    peer.link.send_datagrams(peer.link.dtls.as_ref().and_then(|session| session.lock().unwrap().close())).await;
-    let mut peers = server.peers.lock().unwrap();
-    if peers.get(&peer.thing).is_some_and(|newest| newest.session == peer.session) {
-        peers.remove(&peer.thing);
-    }
+        peer.close(&server).await;
+    };
+    // The uplink also stores what is still in the inbox when the session ends. Boxed, so that a stranger's task is small.
+    tokio::join!(session, Box::pin(uplink::run(&peer, received)));
 }
 
-async fn authenticate(
-    server: &Server,
-    link: &Link,
-    datagrams: &mut Datagrams,
-    packets: &mpsc::Sender<Packet>,
-) -> Option<Claim> {
+async fn authenticate(server: &Server, link: &Link, datagrams: &mut Datagrams, inbox: &mut Inbox) -> Option<Claim> {
     let Some(session) = &link.dtls else {
         let datagram = datagrams.recv().await?;
-        let (thing, packet) = (uplink::claim(&datagram)?, link.receive(&datagram)?);
+        let thing = uplink::claim(&datagram)?;
+        let first = link.receive(&datagram)?;
         if look_up(&server.gateway, &thing).await.ok()? != Some(Credential::plain()) {
-            link.send(&coap::response(&packet, ResponseType::Forbidden)).await;
+            link.send(&link.response(&first.packet, ResponseType::Forbidden)).await;
             return None;
         }
-        return packets.try_send(packet).ok().map(|()| (thing, Credential::plain()));
+        inbox.push(first);
+        return Some((thing, Credential::plain()));
     };
     let mut claim = None;
     loop {
@@ -119,8 +121,8 @@ async fn authenticate(
         let events = events.inspect_err(log).ok()?;
         link.send_datagrams(events.datagrams).await;
         // A device that uses False Start sends its first request with its last flight.
-        for packet in events.data.iter().filter_map(|bytes| link.receive(bytes)) {
-            packets.try_send(packet).ok()?;
+        for incoming in events.data.iter().filter_map(|bytes| link.receive(bytes)) {
+            inbox.push(incoming);
         }
         if session.lock().unwrap().is_established() {
             return claim?;
@@ -147,10 +149,12 @@ async fn look_up(gateway: &Gateway, thing: &str) -> Result<Option<Credential>, R
 }
 
 impl Peer {
-    async fn read(&self, mut datagrams: Datagrams, packets: mpsc::Sender<Packet>) {
-        let deliver = |bytes: &[u8]| {
+    async fn read(&self, mut datagrams: Datagrams, mut inbox: Inbox) {
+        let mut deliver = |bytes: &[u8]| {
             *self.last_heard.lock().unwrap() = Instant::now();
-            let _ = self.link.receive(bytes).map(|packet| packets.try_send(packet).is_ok());
+            if let Some(incoming) = self.link.receive(bytes) {
+                inbox.push(incoming);
+            }
         };
         while let Some(datagram) = datagrams.recv().await {
             let Some(session) = &self.link.dtls else {
@@ -170,17 +174,24 @@ impl Peer {
         }
     }
 
-    /// Waits for the lease on the rights. A revoked credential ends the session.
-    pub async fn authorize(&self) -> Result<(), Refusal> {
-        let revision = Some(self.gateway.rights().await?.revision.clone());
-        if *self.authorized_at.lock().unwrap() != revision {
-            if look_up(&self.gateway, &self.thing).await?.as_ref() != Some(&self.credential) {
-                self.end.notify_one();
-                return Err(Refusal::Denied("its credential is revoked".into()));
-            }
-            *self.authorized_at.lock().unwrap() = revision;
+    async fn close(&self, server: &Server) {
+        self.link.close();
+        self.link.send_datagrams(self.link.dtls.as_ref().and_then(|session| session.lock().unwrap().close())).await;
+        let mut peers = server.peers.lock().unwrap();
+        if peers.get(&self.thing).is_some_and(|newest| newest.session == self.session) {
+            peers.remove(&self.thing);
         }
-        Ok(())
+    }
+
+    /// Waits for the lease on the rights. A revoked credential ends the session, and so does a Deny.
+    pub async fn authorize(&self) -> Result<(), Refusal> {
+        let rights = self.gateway.rights().await?;
+        let checked = self.principal.recheck(self.gateway.table(), &rights).await;
+        let result = checked.and_then(|()| self.principal.authorize(&rights, Way::Lwm2mSession, &self.thing).map(drop));
+        if matches!(result, Err(Refusal::Denied(_))) {
+            self.end.notify_one();
+        }
+        result
     }
 
     pub async fn device(&self) -> Result<Device, Refusal> {
@@ -205,11 +216,24 @@ impl Peer {
         document["timestamp"] = json!(wall_ms());
         let message = Message::new(format!("$braid/lwm2m/{}/{event}", self.thing), document.to_string());
         let message = Message { thing: Some(self.thing.clone()), ..message };
-        // Without DTLS, the device has only claimed its name.
-        let thing = self.link.dtls.is_some().then_some(self.thing.as_str());
-        let identity = Identity { principal: &self.thing, thing };
-        let result = Box::pin(router::emit(&self.gateway, identity, message, Sender::Unrefusable)).await;
+        let store = async {
+            let identity =
+                self.principal.authorize(&*self.gateway.rights().await?, Way::Lwm2mMessage, &message.topic)?;
+            router::emit(&self.gateway, identity, message, Sender::Unrefusable).await
+        };
+        let result = Box::pin(store).await;
         router::count(&result);
         result
+    }
+
+    /// For what the gateway has to say about a request. A Deny must not hold up the later requests.
+    pub async fn report(&self, event: &str, document: Value) -> Result<(), Refusal> {
+        match self.publish(event, document).await {
+            Err(Refusal::Denied(_)) => {
+                Dropped::Denied.count();
+                Ok(())
+            }
+            published => published,
+        }
     }
 }

@@ -5,8 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_devices::policy::Action;
-use braid_devices::topic::{check_filter, shared_filter};
+use braid_devices::topic::{check_filter, is_shared, shared_filter};
 use futures_util::FutureExt;
 use rmqtt_codec::v5::{
     Disconnect, DisconnectReasonCode, Packet, RetainHandling, Subscribe, SubscribeAck, SubscribeAckReason, Unsubscribe,
@@ -18,9 +17,10 @@ use tracing::info;
 use super::handshake::Accepted;
 use super::in_flight::InFlight;
 use super::inbound::Inbound;
-use super::outbox::{Outbox, Outgoing};
+use super::outbox::{Next, Outbox, Outgoing};
 use super::wire::Wire;
 use super::{End, packets};
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::quota::Quota;
 use crate::refusal::Refusal;
@@ -53,15 +53,15 @@ impl Connection {
     pub fn new(
         gateway: Arc<Gateway>,
         session: Session,
-        Accepted { sent, idle_timeout, window, .. }: Accepted,
+        Accepted { sent, is_resumed, idle_timeout, window, .. }: Accepted,
     ) -> Connection {
         Connection {
+            inbound: Inbound::new(is_resumed),
             outbox: Outbox::new(session.feed(), window, sent),
             save_at: Instant::now() + session.save_interval(),
             gateway,
             session,
             in_flight: InFlight::default(),
-            inbound: Inbound::default(),
             quota: Quota::new(),
             idle_timeout,
             seen_s: 0,
@@ -95,7 +95,10 @@ impl Connection {
                         self.acknowledge(wire, published)?;
                     }
                 }
-                outgoing = self.outbox.next(&self.session) => self.send(wire, outgoing?)?,
+                next = self.outbox.next(&self.gateway, &self.session) => match next? {
+                    Next::Send(outgoing) => self.send(wire, outgoing)?,
+                    Next::PassOn => Box::pin(self.pass_on()).await?,
+                },
                 received = wire.receive(heard + self.idle_timeout), if reads => {
                     let handled = Box::pin(self.handle_together(wire, received?)).await;
                     if self.needs_commit() {
@@ -179,10 +182,26 @@ impl Connection {
     fn send(&mut self, wire: &mut Wire, first: Outgoing) -> Result<(), End> {
         self.outbox.send(&self.gateway, &self.session, wire, first);
         while wire.buffered_bytes() < WRITE_BYTES
-            && let Some(outgoing) = self.outbox.next(&self.session).now_or_never()
+            && let Some(Next::Send(outgoing)) =
+                self.outbox.next(&self.gateway, &self.session).now_or_never().transpose()?
         {
-            self.outbox.send(&self.gateway, &self.session, wire, outgoing?);
+            self.outbox.send(&self.gateway, &self.session, wire, outgoing);
         }
+        Ok(())
+    }
+
+    /// Passes messages on to other members of their groups. It first leaves the groups that the client may no longer subscribe to.
+    async fn pass_on(&mut self) -> Result<(), End> {
+        let rights = self.gateway.rights().await?;
+        let principal = &self.session.link().principal;
+        let is_forbidden = |filter: &&String| is_shared(filter) && !principal.allows(&rights, Way::Subscribe, filter);
+        let forbidden = Vec::from_iter(self.session.subscriptions().keys().filter(is_forbidden).cloned());
+        if !forbidden.is_empty() {
+            info!("{} may no longer subscribe to {forbidden:?}, and leaves", self.session.link().client_id());
+            self.leave(&forbidden).await?;
+        }
+        self.outbox.pass_on(&self.gateway).await?;
+        self.save_at = self.save_at.min(Instant::now() + SAVE_AFTER_ACK);
         Ok(())
     }
 
@@ -193,8 +212,8 @@ impl Connection {
         }
         let (mut status, mut wants_retained) = (Vec::new(), Vec::new());
         for (filter, options) in &subscribe.topic_filters {
-            let (is_new, is_shared) =
-                (!self.session.subscriptions().contains_key(&filter[..]), filter.starts_with("$share/"));
+            let is_new = !self.session.subscriptions().contains_key(&filter[..]);
+            let is_shared = is_shared(filter);
             if is_shared && options.no_local {
                 return Err(End::Protocol("a shared subscription may not have No Local".into()));
             }
@@ -245,12 +264,13 @@ impl Connection {
         filter: &str,
         subscription: Subscription,
     ) -> Result<Option<SubscribeAckReason>, End> {
-        let (rights, is_shared) = (self.gateway.rights().await?, filter.starts_with("$share/"));
+        let rights = self.gateway.rights().await?;
+        let is_shared = is_shared(filter);
         Ok(if check_filter(filter).is_err() || is_shared && shared_filter(filter).is_none() {
             Some(SubscribeAckReason::TopicFilterInvalid)
         } else if is_shared && !self.gateway.bus.is_sharded() {
             Some(SubscribeAckReason::SharedSubscriptionNotSupported)
-        } else if let Err(refusal) = self.session.link().principal.authorize(&rights, Action::Subscribe, filter) {
+        } else if let Err(refusal) = self.session.link().principal.authorize(&rights, Way::Subscribe, filter) {
             info!("{refusal}");
             Some(SubscribeAckReason::NotAuthorized)
         } else {
@@ -263,18 +283,25 @@ impl Connection {
         if unsubscribe.topic_filters.is_empty() {
             return Err(End::Protocol("UNSUBSCRIBE needs a filter".into()));
         }
-        let filters = unsubscribe.topic_filters.iter();
-        let status =
-            filters.map(|it| if self.session.unsubscribe(it) { Success } else { NoSubscriptionExisted }).collect();
-        self.save_subscriptions().await?;
+        let filters = Vec::from_iter(unsubscribe.topic_filters.iter().map(ToString::to_string));
+        let existed = self.leave(&filters).await?;
+        let status = existed.into_iter().map(|existed| if existed { Success } else { NoSubscriptionExisted }).collect();
         let packet_id = unsubscribe.packet_id;
         wire.reply(UnsubscribeAck { packet_id, status, properties: Vec::new(), reason_string: None }.into())
+    }
+
+    /// Ends these subscriptions. Returns for each whether it existed.
+    async fn leave(&mut self, filters: &[String]) -> Result<Vec<bool>, End> {
+        let existed = filters.iter().map(|filter| self.session.unsubscribe(filter)).collect();
+        self.session.keep_groups_for_absent(filters).await?;
+        self.save_subscriptions().await?;
+        Ok(existed)
     }
 
     async fn save_subscriptions(&mut self) -> Result<(), End> {
         self.session.apply_locally();
         self.save().await?;
-        Ok(self.session.announce().await?)
+        self.session.announce().await
     }
 
     pub(super) async fn save(&mut self) -> Result<(), End> {

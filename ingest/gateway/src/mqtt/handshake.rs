@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_devices::policy::Action;
+use braid_devices::policy::ConnectAttributes;
 use braid_devices::topic::check_client_id;
 use braid_env::random;
 use rmqtt_codec::types::QoS;
@@ -16,6 +16,7 @@ use super::aliases::ALIASES_MAX;
 use super::connection::IN_FLIGHT_MAX;
 use super::wire::{PACKET_BYTES_MAX, Wire};
 use super::{End, Unsupported, packets};
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::message::{Frame, Message};
 use crate::principal::{Credential, Principal};
@@ -31,6 +32,7 @@ const KEEP_ALIVE_MAX_S: u16 = 1_200;
 pub struct Accepted {
     /// By the session's earlier connections.
     pub sent: Sent,
+    pub is_resumed: bool,
     pub idle_timeout: Duration,
     /// How many unacknowledged messages the client takes.
     pub window: usize,
@@ -63,7 +65,12 @@ pub async fn accept(
     let client_id = assigned.clone().unwrap_or_else(|| connect.client_id.to_string());
     check_client_id(&client_id).map_err(Refusal::Invalid)?;
 
-    let mut session = Session::join(gateway, Principal::new(credential.clone(), address, Some(client_id.clone())))?;
+    let mut principal = Principal::new(credential.clone(), address, Some(client_id.clone()));
+    principal.connect = ConnectAttributes {
+        is_persistent: connect.session_expiry_interval_secs > 0,
+        will_topic: will.as_ref().map(|will| will.topic.clone()),
+    };
+    let mut session = Session::join(gateway, principal)?;
     let link = session.link().clone();
     authorize(gateway, &link.principal, &client_id, will.as_ref()).await?;
     sleep(gateway.hub.penalty(&client_id)).await;
@@ -115,6 +122,7 @@ async fn open(
         ..ConnectAck::default()
     }))?;
     Ok(Accepted {
+        is_resumed: resumed.is_some(),
         sent: resumed.unwrap_or_default(),
         idle_timeout: Duration::from_millis(u64::from(keep_alive_s) * 1_500),
         window: connect.receive_max.map_or(IN_FLIGHT_MAX, |max| IN_FLIGHT_MAX.min(max.get().into())),
@@ -130,11 +138,11 @@ async fn authorize(
 ) -> Result<(), Refusal> {
     principal.authenticate(gateway.table()).await?;
     let rights = gateway.rights().await?;
-    principal.authorize(&rights, Action::Connect, client_id)?;
+    principal.authorize(&rights, Way::Connect, client_id)?;
     let Some(will) = will else { return Ok(()) };
     let admitted = match crate::jobs::topics::request(&will.topic) {
         Some(_) => Err(Refusal::Denied("a will can't be a job's request".into())),
-        None => router::admit(&rights, principal, will),
+        None => router::admit(&rights, principal, will).map(drop),
     };
     admitted.map_err(|refusal| Refusal::Denied(format!("its will: {refusal}")))
 }

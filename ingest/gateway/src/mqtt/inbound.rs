@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use braid_devices::topic::matches;
 use futures_util::FutureExt;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::Packet;
@@ -14,7 +15,7 @@ use rmqtt_codec::v5::Packet;
 use super::connection::{Connection, IN_FLIGHT_MAX};
 use super::in_flight::Published;
 use super::wire::Wire;
-use super::{End, Unsupported, packets};
+use super::{End, Unsupported, outbox, packets};
 use crate::message::Message;
 use crate::qos2::{Received, Staged};
 use crate::refusal::Refusal;
@@ -36,6 +37,13 @@ pub struct Inbound {
     /// For the next commit, each with its message's digest.
     staged: Vec<(NonZeroU16, u32, Arc<Staged>)>,
     completions: Vec<Packet>,
+    is_resumed: bool,
+}
+
+impl Inbound {
+    pub fn new(is_resumed: bool) -> Inbound {
+        Inbound { is_resumed, ..Inbound::default() }
+    }
 }
 
 impl Connection {
@@ -48,10 +56,27 @@ impl Connection {
         }
         let receipt = match packet_id.filter(|_| message.qos == 2) {
             Some(id) => Box::pin(self.stage(wire, id, message, sender)).await?,
-            None => router::publish(&self.gateway, &self.session.link().principal, message, sender, None).await,
+            None => self.route(wire, message, sender, None).await,
         };
         self.in_flight.push(packet_id, bytes, receipt);
         Ok(())
+    }
+
+    async fn route(
+        &mut self,
+        wire: &mut Wire,
+        message: Message,
+        sender: Sender,
+        staged: Option<Arc<Staged>>,
+    ) -> Receipt {
+        let published = router::publish(&self.gateway, &self.session.link().principal, message, sender, staged).await;
+        // As on AWS, the client gets the response to a job's request also if it has not subscribed to it.
+        if let Some(response) = published.response
+            && !self.session.subscriptions().keys().any(|filter| matches(filter, &response.topic))
+        {
+            outbox::send_directly(&self.gateway, &self.session, wire, &response);
+        }
+        published.receipt
     }
 
     async fn stage(
@@ -80,8 +105,7 @@ impl Connection {
             earlier => earlier.and_then(|earlier| earlier.in_doubt.clone()),
         };
         let staged = Arc::new(Staged::new(&self.gateway.writers, in_doubt).await?);
-        let receipt =
-            router::publish(&self.gateway, &self.session.link().principal, message, sender, Some(staged.clone())).await;
+        let receipt = self.route(wire, message, sender, Some(staged.clone())).await;
         self.inbound.records_in_doubt += staged.records();
         self.inbound.staged.push((id, digest, staged));
         Ok(receipt)
@@ -97,7 +121,9 @@ impl Connection {
         if !is_known {
             self.quota.charge(&self.gateway.config, 0);
         }
-        self.inbound.completions.push(Packet::PublishComplete(packets::second_ack(id, is_known)));
+        // An earlier connection may have completed it. MQTT.js would report a failure, and its user might publish again.
+        let is_success = is_known || self.inbound.is_resumed;
+        self.inbound.completions.push(Packet::PublishComplete(packets::second_ack(id, is_success)));
         Ok(())
     }
 

@@ -9,6 +9,7 @@ mod inbound;
 mod outbox;
 mod packets;
 mod releases;
+mod sharing;
 pub mod wire;
 
 use std::collections::BTreeSet;

@@ -5,19 +5,25 @@ use std::future::pending;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use braid_devices::policy::Action;
 use braid_devices::retained::name;
 use braid_devices::topic::matches;
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use rmqtt_codec::v5::Packet;
+use tokio::time::{sleep, timeout};
 
 use super::connection::{FILTERS_MAX, IN_FLIGHT_MAX};
 use super::packets;
 use super::releases::Releases;
+use super::sharing::{self, Load};
 use super::wire::Wire;
+use crate::access::Way;
+use crate::bus::dispatch::Job;
 use crate::bus::queue::{Cursor, Entry};
+use crate::drops::Dropped;
 use crate::gateway::Gateway;
 use crate::hub::feed::Feed;
-use crate::message::Message;
+use crate::message::{Envelope, Message};
 use crate::refusal::Refusal;
 use crate::retained;
 use crate::session::sent::{Attempt, Owed, Sent, bus_id, retained_id};
@@ -26,8 +32,20 @@ use crate::session::{Selection, Session, Subscription};
 /// See [`Sent::recent`].
 const RECENT_MAX: usize = 256;
 
+/// So many are passed on to other members in one round.
+const PASSED_MAX: usize = 100;
+
+/// What the connection has to do next.
+pub enum Next {
+    Send(Outgoing),
+    /// Call [`Outbox::pass_on`].
+    PassOn,
+}
+
 pub struct Outgoing {
     message: Arc<Message>,
+    /// If a shared subscription has chosen the session for it.
+    shared: Option<Arc<Envelope>>,
     /// `None` with QoS 0.
     id: Option<NonZeroU16>,
     selection: Selection,
@@ -50,8 +68,12 @@ pub struct Outbox {
     feed: Feed,
     /// For new subscriptions. They go before all that had not been sent when those were made.
     retained: VecDeque<Outgoing>,
-    /// The next message, while an earlier one has its packet id.
+    /// The next message, while an earlier one has its packet id, or the window is full.
     held: Option<Outgoing>,
+    /// For other members of their groups, each with the positions before it and of it. No later message is sent before these
+    /// are passed on.
+    passed: Vec<(Cursor, Cursor, Envelope)>,
+    load: Load,
     /// In the order in which they were sent, each with its QoS.
     unacknowledged: VecDeque<(NonZeroU16, u8, Source)>,
     pub releases: Releases,
@@ -68,6 +90,8 @@ impl Outbox {
             feed,
             retained,
             held: None,
+            passed: Vec::new(),
+            load: Load::default(),
             unacknowledged,
             releases: Releases::new(&earlier.released),
             window,
@@ -84,7 +108,10 @@ impl Outbox {
             let (is_subscribed, ended) = (subscription.is_some(), Subscription { qos: 1, ..Subscription::default() });
             let messages = match retained::matching(gateway, &owed.filter).await {
                 // Otherwise the session could never resume.
-                Err(Refusal::Quota(_)) => Vec::new(),
+                Err(Refusal::Quota(_)) => {
+                    Dropped::RetainedQuota.count();
+                    Vec::new()
+                }
                 messages => messages?,
             };
             for message in messages {
@@ -125,22 +152,74 @@ impl Outbox {
     }
 
     /// Waits for room in the window, too. Cancel-safe.
-    pub async fn next(&mut self, session: &Session) -> Result<Outgoing, Refusal> {
-        if self.unacknowledged.len() + self.releases.incomplete().count() >= self.window {
+    pub async fn next(&mut self, gateway: &Gateway, session: &Session) -> Result<Next, Refusal> {
+        let is_full = self.unacknowledged.len() + self.releases.incomplete().count() >= self.window;
+        if is_full && !session.has_shares() {
             return pending().await;
         }
-        let outgoing = match self.held.take() {
-            Some(held) => held,
-            None => self.take(session).await?,
-        };
-        if outgoing
-            .id
-            .is_some_and(|id| self.releases.has(id) || self.unacknowledged.iter().any(|(other, ..)| *other == id))
-        {
-            self.held = Some(outgoing);
-            return pending().await;
+        loop {
+            self.load.announce(gateway, session).await;
+            if self.held.is_none() {
+                self.held = self.take(session).now_or_never().transpose()?;
+            }
+            let is_passed = |next: &mut Outgoing| {
+                let unsent = next.shared.as_ref().filter(|_| next.attempt != Attempt::Repeated);
+                unsent.is_some_and(|envelope| self.load.should_pass(gateway, session, envelope))
+            };
+            if self.passed.len() < PASSED_MAX
+                && let Some(Outgoing { shared: Some(envelope), source, .. }) = self.held.take_if(is_passed)
+            {
+                self.pass(&source, Envelope::clone(&envelope));
+            } else if !self.passed.is_empty() {
+                return Ok(Next::PassOn);
+            } else if let Some(next) = self.unless_blocked(is_full) {
+                return Ok(Next::Send(next));
+            } else {
+                self.wait(session, is_full).await?;
+            }
         }
-        Ok(outgoing)
+    }
+
+    fn unless_blocked(&mut self, is_full: bool) -> Option<Outgoing> {
+        let is_in_use = |id| self.releases.has(id) || self.unacknowledged.iter().any(|(other, ..)| *other == id);
+        self.held.take_if(|next| !is_full && !next.id.is_some_and(is_in_use))
+    }
+
+    /// Returns when there is a next message, or when it is time to look at the other members again.
+    async fn wait(&mut self, session: &Session, is_full: bool) -> Result<(), Refusal> {
+        match &self.held {
+            Some(next) if next.shared.is_some() => self.load.fall_behind(),
+            None if !is_full => self.load.catch_up(),
+            _ => {}
+        }
+        match (self.held.is_some(), self.load.is_behind()) {
+            (true, false) => pending().await,
+            (true, true) => sleep(sharing::POLL).await,
+            (false, false) => self.held = Some(self.take(session).await?),
+            (false, true) => self.held = timeout(sharing::POLL, self.take(session)).await.ok().transpose()?,
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, source: &Source, envelope: Envelope) {
+        if let Source::Bus { before, number, .. } = source {
+            self.passed.push((*before, *number, envelope));
+        }
+    }
+
+    /// Returns when other members' queues have the passed messages.
+    pub async fn pass_on(&mut self, gateway: &Gateway) -> Result<(), Refusal> {
+        let mut receipts = Vec::new();
+        for (.., envelope) in &self.passed {
+            let (job, receipt) = Job::new(envelope.clone());
+            gateway.dispatcher.submit(job);
+            receipts.push(receipt);
+        }
+        try_join_all(receipts).await?;
+        // They count as acknowledged, so neither a later connection nor a standby repeats them.
+        let last = self.passed.drain(..).map(|(_, number, _)| number).max();
+        self.sent_to = self.sent_to.max(last);
+        Ok(())
     }
 
     async fn take(&mut self, session: &Session) -> Result<Outgoing, Refusal> {
@@ -157,23 +236,28 @@ impl Outbox {
         }
     }
 
-    /// Skips a message that has expired, that is larger than the client takes, or that it may not receive.
+    /// A message that the client may not receive, or that is larger than it takes, goes to another member of its group. Without
+    /// a group it is dropped, as is one that has expired.
     pub fn send(&mut self, gateway: &Gateway, session: &Session, wire: &mut Wire, outgoing: Outgoing) {
-        let Outgoing { message, id, selection, attempt, source } = outgoing;
-        if !session.link().principal.allows(&gateway.snapshot.borrow().rights, Action::Receive, &message.topic) {
-            return;
-        }
+        let Outgoing { message, shared, id, selection, attempt, source } = outgoing;
         let qos = selection.qos;
-        if packets::to_publish(&message, id, selection, attempt).is_some_and(|packet| wire.send(packet).is_ok()) {
-            if let Source::Bus { number, message_id, .. } = source {
-                self.sent_to = Some(number);
-                let recent = &mut self.earlier.recent;
-                recent.extend(message_id.filter(|_| attempt != Attempt::Repeated));
-                recent.drain(..recent.len().saturating_sub(RECENT_MAX));
+        match (
+            write(gateway, session, wire, &message.topic, packets::to_publish(&message, id, selection, attempt)),
+            shared,
+        ) {
+            (Ok(()), _) => {}
+            (Err(Dropped::Denied | Dropped::TooLarge), Some(envelope)) => {
+                return self.pass(&source, Envelope::clone(&envelope).refused_by(session.id()));
             }
-            self.unacknowledged.extend(id.map(|id| (id, qos, source)));
-            metrics::counter!("braid_gateway_deliveries_total").increment(1);
+            (Err(dropped), _) => return dropped.count(),
         }
+        if let Source::Bus { number, message_id, .. } = source {
+            self.sent_to = Some(number);
+            let recent = &mut self.earlier.recent;
+            recent.extend(message_id.filter(|_| attempt != Attempt::Repeated));
+            recent.drain(..recent.len().saturating_sub(RECENT_MAX));
+        }
+        self.unacknowledged.extend(id.map(|id| (id, qos, source)));
     }
 
     /// Returns whether a message was waiting for this packet.
@@ -199,7 +283,8 @@ impl Outbox {
     }
 
     fn unsent_after(&self) -> Cursor {
-        self.held.as_ref().and_then(|held| held.source.before()).unwrap_or_else(|| self.feed.position())
+        let passed = self.passed.first().map(|(before, ..)| *before);
+        passed.or_else(|| self.held.as_ref()?.source.before()).unwrap_or_else(|| self.feed.position())
     }
 
     /// What this and earlier connections have sent, and the session still owes.
@@ -240,6 +325,29 @@ impl Outbox {
     }
 }
 
+/// Sends a message with QoS 0, outside of the session's queue.
+pub fn send_directly(gateway: &Gateway, session: &Session, wire: &mut Wire, message: &Message) {
+    let packet = packets::to_publish(message, None, Selection::default(), Attempt::First);
+    write(gateway, session, wire, &message.topic, packet).unwrap_or_else(Dropped::count);
+}
+
+/// `packet` is `None` if the message has expired.
+fn write(
+    gateway: &Gateway,
+    session: &Session,
+    wire: &mut Wire,
+    topic: &str,
+    packet: Option<Packet>,
+) -> Result<(), Dropped> {
+    let packet = packet.ok_or(Dropped::Expired)?;
+    if !session.link().principal.allows(&gateway.snapshot.borrow().rights, Way::Receive, topic) {
+        return Err(Dropped::Denied);
+    }
+    wire.send(packet).map_err(|_| Dropped::TooLarge)?;
+    metrics::counter!("braid_gateway_deliveries_total").increment(1);
+    Ok(())
+}
+
 impl Source {
     fn before(&self) -> Option<Cursor> {
         if let Source::Bus { before, .. } = self { Some(*before) } else { None }
@@ -252,7 +360,14 @@ impl Outgoing {
         let selection = Selection { qos, retain: true, subscription_ids: Vec::from_iter(subscription.id) };
         let id = (qos > 0).then(|| retained_id(&message));
         let owed = Owed { filter: filter.to_owned(), from_topic: message.topic.clone(), after };
-        Outgoing { message, id, selection, attempt: Attempt::First, source: Source::Retained(Box::new(owed)) }
+        Outgoing {
+            message,
+            shared: None,
+            id,
+            selection,
+            attempt: Attempt::First,
+            source: Source::Retained(Box::new(owed)),
+        }
     }
 
     /// `None` if the client does not get this message of the bus, or has acknowledged it.
@@ -272,6 +387,7 @@ impl Outgoing {
         let (id, message) = ((selection.qos > 0).then(|| bus_id(entry.number)), entry.envelope.message.clone());
         Some(Outgoing {
             message,
+            shared: entry.envelope.group.is_some().then(|| entry.envelope.clone()),
             id,
             selection,
             attempt,

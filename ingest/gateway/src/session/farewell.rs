@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::info;
 
+use crate::access::Identity;
 use crate::gateway::Gateway;
 use crate::message::{Message, Properties};
 use crate::mqtt::End;
@@ -61,7 +62,7 @@ impl Farewell {
             let publish = async {
                 let message = will.message().ok_or_else(|| Refusal::Invalid("it can't be decoded".into()))?;
                 principal.authenticate(gateway.table()).await?;
-                router::publish(gateway, &principal, message, Sender::Gone, None).await.await
+                router::publish(gateway, &principal, message, Sender::Gone, None).await.receipt.await
             };
             unless_final(publish.await, "will", client_id)?;
             self.will = None;
@@ -88,7 +89,8 @@ impl Farewell {
         event["versionNumber"] = self.version.into();
         event["timestamp"] = wall_ms().into();
         let topic = format!("$aws/events/presence/{}/{client_id}", event["eventType"].as_str().unwrap_or_default());
-        router::emit(gateway, principal.identity(), Message::new(topic, event.to_string()), Sender::Gone).await
+        router::emit(gateway, Identity::for_event(&principal), Message::new(topic, event.to_string()), Sender::Gone)
+            .await
     }
 
     fn principal(&self, client_id: &str) -> Principal {

@@ -158,22 +158,51 @@ impl Held {
         self.park().await?;
         self.save().await?;
         if !self.saved.shares.is_empty() {
-            let standbys = standby::create(self).await?;
+            let standbys = standby::create(self, self.saved.shares.iter()).await?;
             self.standbys.extend(standbys);
-            announce(&self.gateway, self.standbys.iter().chain([&*self]).map(Held::route).collect()).await?;
+            announce(&self.gateway, self.routes()).await?;
             self.saved.shares.clear();
             self.saved.shared_from = self.last_index();
         }
         self.publish_farewell().await?;
-        while let Some(standby) = self.standbys.last_mut() {
-            standby.release().await?;
-            self.standbys.pop();
-        }
+        self.release_standbys().await?;
         if self.saved.farewell.is_none() && self.saved.ends_ms() <= wall_ms() {
             self.delete().await
         } else {
             self.release().await
         }
+    }
+
+    /// For groups that its connection has left while no other member is online.
+    pub async fn keep_groups_for_absent(&mut self, filters: &[String]) -> Result<(), Refusal> {
+        let is_last = |group: &&String| {
+            self.saved.shares.contains(*group)
+                && self.gateway.hub.routes().online_members(group).all(|member| member == self.saved.id)
+        };
+        let groups = Vec::from_iter(filters.iter().filter(is_last));
+        if !groups.is_empty() {
+            let standbys = standby::create(self, groups.into_iter()).await?;
+            self.standbys.extend(standbys);
+        }
+        Ok(())
+    }
+
+    /// In one record, so that no message finds neither the member nor its standby.
+    pub async fn announce_with_standbys(&mut self) -> Result<(), End> {
+        announce(&self.gateway, self.routes()).await?;
+        self.release_standbys().await
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        self.standbys.iter().chain([self]).map(Held::route).collect()
+    }
+
+    async fn release_standbys(&mut self) -> Result<(), End> {
+        while let Some(standby) = self.standbys.last_mut() {
+            standby.release().await?;
+            self.standbys.pop();
+        }
+        Ok(())
     }
 
     /// Starts the session's expiry and the will's delay, and lets the queue continue in a backlog.

@@ -102,7 +102,11 @@ impl Session {
         let (name, is_sharded) = (link.client_id(), gateway.bus.is_sharded());
         self.held.unsaved_will =
             farewell.will.take_if(|will| !is_sharded && will.message.len() > SINGLE_WILL_BYTES_MAX);
-        let resumes = |old: &Saved| !clean_start && old.principal == link.principal.name() && wall_ms() < old.ends_ms();
+        let is_own = |old: &Saved| {
+            old.principal == link.principal.name()
+                && old.thing_id.is_none_or(|id| Some(id) == link.principal.thing_id())
+        };
+        let resumes = |old: &Saved| !clean_start && is_own(old) && wall_ms() < old.ends_ms();
         let (replaced, sent) = loop {
             let late = |_| Refusal::Unavailable("the client's last connection is not closed yet".into());
             let old = timeout_at(deadline, self.released(resumes)).await.map_err(late)??;
@@ -171,6 +175,7 @@ impl Session {
         let (Membership(gateway, link), tip) = (&self.membership, self.held.gateway.hub.tip());
         let mut saved = Saved {
             principal: link.principal.name(),
+            thing_id: link.principal.thing_id(),
             link: link.id,
             holder: Some(gateway.name.clone()),
             state: State::Online,
@@ -207,6 +212,15 @@ impl Session {
         let single = Segment { index: 0, address: EVERYONE, after: gateway.bus.lane_start(), until: None };
         let segments = if gateway.bus.is_sharded() { saved.segments.clone() } else { vec![single] };
         Feed::new(gateway.clone(), self.link().clone(), segments, saved.position)
+    }
+
+    pub fn id(&self) -> u64 {
+        self.held.saved.id
+    }
+
+    /// Whether its queue may have messages of shared subscriptions.
+    pub fn has_shares(&self) -> bool {
+        !self.held.saved.shares.is_empty()
     }
 
     pub fn expiry_s(&self) -> u32 {
@@ -257,9 +271,14 @@ impl Session {
     }
 
     /// Puts the saved subscriptions into force.
-    pub async fn announce(&self) -> Result<(), Refusal> {
-        let gateway = &self.held.gateway;
-        if gateway.bus.is_sharded() { announce(gateway, vec![self.held.route()]).await } else { Ok(()) }
+    pub async fn announce(&mut self) -> Result<(), End> {
+        if self.held.gateway.bus.is_sharded() { self.held.announce_with_standbys().await } else { Ok(()) }
+    }
+
+    /// The client has left these subscriptions. The next [`Session::announce`] lets their groups' messages wait for the absent
+    /// members.
+    pub async fn keep_groups_for_absent(&mut self, filters: &[String]) -> Result<(), Refusal> {
+        self.held.keep_groups_for_absent(filters).await
     }
 
     /// `None`: the client has had no CONNACK, so nothing is published.

@@ -7,6 +7,7 @@ use braid_client::SequenceNumber;
 use braid_devices::now_s;
 use braid_devices::registry::BUS_RETENTION;
 use braid_devices::table::Document;
+use braid_devices::thing_id::ThingId;
 use braid_env::random;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,9 @@ pub struct Saved {
     pub expires_s: u64,
 
     pub id: u64,
+    /// Of the thing that `principal` names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub thing_id: Option<ThingId>,
     pub version: u64,
     pub state: State,
     /// The link's gateway, until it has done all that follows the connection's end.

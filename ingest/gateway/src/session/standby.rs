@@ -13,9 +13,8 @@ use futures_util::future::try_join_all;
 use super::held::{Held, announce};
 use super::saved::{Saved, Subscription};
 use crate::bus::dispatch::Job;
-use crate::bus::queue::Segment;
+use crate::bus::queue::{Entry, Segment};
 use crate::bus::routes::{Route, State};
-use crate::message::Envelope;
 use crate::mqtt::End;
 use crate::refusal::Refusal;
 
@@ -28,11 +27,13 @@ pub fn is_standby(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
-/// One for each group that outlives this member's connection. The caller announces and releases them.
-pub async fn create(member: &Held) -> Result<Vec<Held>, Refusal> {
+/// One for each of these groups that outlives this member. The caller announces and releases them. A member that is still
+/// online keeps its queue.
+pub async fn create(member: &Held, groups: impl Iterator<Item = &String>) -> Result<Vec<Held>, Refusal> {
     let (Held { gateway, saved, .. }, mut standbys) = (member, Vec::new());
     gateway.hub.catch_up().await?;
-    for group in &saved.shares {
+    let is_inherited = |segment: &&Segment| saved.state != State::Online && segment.index >= saved.shared_from;
+    for group in groups {
         let ends_ms = group_ends_ms(member, group);
         if ends_ms <= wall_ms() {
             continue;
@@ -43,11 +44,14 @@ pub async fn create(member: &Held) -> Result<Vec<Held>, Refusal> {
             holder: Some(gateway.name.clone()),
             state: State::Standby,
             subscriptions: [(group.clone(), Subscription { qos: 1, ..Subscription::default() })].into(),
-            position: saved.position,
-            segments: saved.segments.iter().filter(|segment| segment.index >= saved.shared_from).copied().collect(),
+            segments: saved.segments.iter().filter(is_inherited).copied().collect(),
             ends_ms: Some(ends_ms),
             ..Saved::default()
         };
+        if !standby.segments.is_empty() {
+            standby.position = saved.position;
+            standby.outbox.clone_from(&saved.outbox);
+        }
         standby.continue_after(gateway.bus.tip(gateway.bus.backlog_start(standby.id, [group].into_iter())).await?);
         standby.stamp(&gateway.bus);
         let name = format!("{PREFIX}{:016x}", standby.id);
@@ -104,8 +108,13 @@ async fn dispatch(standby: &mut Held, segment: Segment, group: &str) -> Result<(
     while standby.saved.position < segment.at(until) {
         let (entries, reached) =
             gateway.pages.read(&gateway.bus, segment, standby.saved.position.number(), until).await?;
-        let is_owed = |envelope: &Envelope| envelope.group.as_deref() == Some(group) && envelope.message.qos > 0;
-        let envelopes = entries.into_iter().map(|entry| Arc::unwrap_or_clone(entry.envelope)).filter(is_owed);
+        // The member has acknowledged it or passed it on, behind an earlier one that it has not.
+        let is_done =
+            |entry: &Entry| standby.saved.outbox.as_ref().is_some_and(|sent| sent.attempt(entry.number).is_none());
+        let is_owed = |entry: &Entry| {
+            entry.envelope.group.as_deref() == Some(group) && entry.envelope.message.qos > 0 && !is_done(entry)
+        };
+        let envelopes = entries.into_iter().filter(is_owed).map(|entry| Arc::unwrap_or_clone(entry.envelope));
         let (jobs, receipts): (Vec<_>, Vec<_>) = envelopes.map(Job::new).unzip();
         jobs.into_iter().for_each(|job| gateway.dispatcher.submit(job));
         let dispatched = try_join_all(receipts).await?;

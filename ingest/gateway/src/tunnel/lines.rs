@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 
-use braid_devices::table::{Layout, Tag, Write};
+use braid_devices::table::{Layout, Write};
 use braid_devices::tunnel::LineLocation;
 use braid_remote::wire::{self, Call, PING_EVERY, Reply};
 use tokio::io::AsyncReadExt;
@@ -13,9 +13,11 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::{CALL_TIMEOUT, Leg, Stream, refuse};
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::principal::Principal;
 use crate::refusal::Refusal;
+use crate::snapshot::Rights;
 
 /// Where the task that holds a line is to send it.
 type Claim = oneshot::Sender<Leg>;
@@ -51,7 +53,7 @@ pub async fn hold(gateway: &Gateway, mut stream: Stream, device: Principal) -> i
         }
         return Ok(());
     };
-    device.authenticate(gateway.table()).await.map_err(io::Error::other)?;
+    authorize_again(gateway, &device).await.map_err(io::Error::other)?;
     let (slot, freed) = oneshot::channel();
     let _ = claim.send(Leg { stream: Box::new((*stream).into()), device: Some(device), _slot: Some(slot) });
     let _ = freed.await;
@@ -60,7 +62,7 @@ pub async fn hold(gateway: &Gateway, mut stream: Stream, device: Principal) -> i
 
 /// `local` is where the device's connection has arrived. Behind a load balancer, that is this gateway's own address.
 async fn announce(gateway: &Gateway, device: &Principal, local: SocketAddr) -> Result<(), Refusal> {
-    device.authenticate(gateway.table()).await?;
+    authorize(gateway, &*gateway.rights().await?, device).await?;
     if gateway.table().layout().await? == Layout::Single {
         return Err(Refusal::Denied("tunnels need the device store: run `braid thing migrate`".into()));
     }
@@ -81,7 +83,6 @@ async fn wait(
     device: &Principal,
     mut claimed: oneshot::Receiver<Claim>,
 ) -> Option<Claim> {
-    let mut checked = None;
     loop {
         tokio::select! {
             claim = &mut claimed => return claim.ok(),
@@ -89,16 +90,18 @@ async fn wait(
             () = sleep(PING_EVERY) => {}
         }
         wire::request(stream, &Call::Ping, CALL_TIMEOUT).await.ok()?;
-        recheck(gateway, device, &mut checked).await.ok()?;
+        authorize_again(gateway, device).await.ok()?;
     }
 }
 
-/// Looks the device up again, if any rights have changed since the revision `checked`.
-pub async fn recheck(gateway: &Gateway, device: &Principal, checked: &mut Option<Tag>) -> Result<(), Refusal> {
-    let revision = gateway.snapshot.borrow().rights.revision.clone();
-    if revision != *checked {
-        device.authenticate(gateway.table()).await?;
-        *checked = revision;
-    }
-    Ok(())
+/// Whether the device may have a line.
+pub async fn authorize(gateway: &Gateway, rights: &Rights, device: &Principal) -> Result<(), Refusal> {
+    device.recheck(gateway.table(), rights).await?;
+    device.authorize(rights, Way::TunnelLine, &device.name()).map(drop)
+}
+
+/// By the last known rights, so that an outage of the cluster does not end every line.
+async fn authorize_again(gateway: &Gateway, device: &Principal) -> Result<(), Refusal> {
+    let rights = gateway.snapshot.borrow().rights.clone();
+    authorize(gateway, &rights, device).await
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_devices::registry::GatewayReport;
-use braid_devices::table::Document;
+use braid_devices::table::{Document, Stored};
 use braid_devices::tunnel::{self, LineLocation, Tunnel};
 use braid_remote::dial::keep_alive;
 use braid_remote::relay::{self, Tls};
@@ -23,6 +23,7 @@ use tokio_rustls::server::TlsStream;
 use tracing::info;
 
 pub use self::lines::Lines;
+use crate::access::Way;
 use crate::gateway::Gateway;
 use crate::principal::{Credential, Principal};
 use crate::refusal::{Refusal, shortened};
@@ -60,7 +61,7 @@ pub async fn serve(gateway: Arc<Gateway>, mut stream: Stream, credential: Option
                 refuse(stream, Refusal::Denied(format!("the certificate belongs to {owner}, not to {thing:?}"))).await
             }
             (Hello::Offer { .. }, Some(device)) => {
-                lines::hold(&gateway, stream, Principal::new(device, address, None)).await
+                lines::hold(&gateway, stream, Principal::for_thing(device, address)).await
             }
             (Hello::Offer { .. }, None) => refuse(stream, Refusal::Denied("a device needs a certificate".into())).await,
         }
@@ -71,12 +72,22 @@ pub async fn serve(gateway: Arc<Gateway>, mut stream: Stream, credential: Option
 }
 
 async fn refuse(mut stream: Stream, refusal: Refusal) -> io::Result<()> {
-    let reply = match &refusal {
+    wire::send(&mut stream, &to_reply(&refusal)).await?;
+    Err(io::Error::other(refusal))
+}
+
+fn to_reply(refusal: &Refusal) -> Reply {
+    match refusal {
         Refusal::Denied(why) => Reply::Refused(why.clone()),
         _ => Reply::Unavailable("the gateway can't use the cluster; its log says why".into()),
-    };
-    wire::send(&mut stream, &reply).await?;
-    Err(io::Error::other(refusal))
+    }
+}
+
+/// Whether the device may be reached. The topic is the one on which AWS offers it a tunnel.
+async fn authorize(gateway: &Gateway, device: &Principal) -> Result<(), Refusal> {
+    let rights = gateway.rights().await?;
+    lines::authorize(gateway, &rights, device).await?;
+    device.authorize(&rights, Way::Tunnel, &format!("$aws/things/{}/tunnels/notify", device.name())).map(drop)
 }
 
 async fn connect(gateway: &Gateway, mut operator: Stream, open: &Open, address: IpAddr) -> io::Result<()> {
@@ -114,14 +125,13 @@ fn closed() -> Refusal {
     Refusal::Denied("the tunnel is closed or has expired, or its opener's clock is wrong".into())
 }
 
-async fn find(gateway: &Gateway, id: &str) -> Result<Tunnel, Refusal> {
-    let stored = gateway.table().get::<Tunnel>(id).await?;
-    stored.map(|stored| stored.document).filter(Tunnel::is_current).ok_or_else(closed)
+async fn find(gateway: &Gateway, id: &str) -> Result<Stored<Tunnel>, Refusal> {
+    gateway.table().get::<Tunnel>(id).await?.filter(|stored| stored.document.is_current()).ok_or_else(closed)
 }
 
 async fn admit(gateway: &Gateway, id: &str) -> Result<Tunnel, Refusal> {
     let tunnel = find(gateway, id).await?;
-    if gateway.registry.is_audited(id, &tunnel).await? { Ok(tunnel) } else { Err(closed()) }
+    if gateway.registry.is_audited(&tunnel).await? { Ok(tunnel.document) } else { Err(closed()) }
 }
 
 /// One attempt. The location comes first even if a line is here: the device may have moved on without closing that one.
@@ -132,6 +142,12 @@ async fn reach(gateway: &Gateway, id: &str, tunnel: &Tunnel, open: &Open) -> Res
     let location = location.map_err(|error| Reply::Unavailable(error.to_string()))?.ok_or_else(offline)?.document;
     let (reply, leg) = if location.gateway == gateway.name {
         let mut leg = gateway.lines.take(thing).await.ok_or_else(offline)?;
+        if tunnel.thing_id.is_some() && tunnel.thing_id != leg.device.as_ref().and_then(Principal::thing_id) {
+            return Err(Reply::Refused(format!("the tunnel was opened to an earlier thing with the name {thing}")));
+        }
+        if let Some(device) = &leg.device {
+            authorize(gateway, device).await.map_err(|refusal| to_reply(&refusal))?;
+        }
         let call = Call::Connect { tunnel: id.into(), service: tunnel.service.clone(), is_probe: open.is_probe };
         (wire::request(&mut leg.stream, &call, CALL_TIMEOUT).await, leg)
     } else if open.is_forwarded {
@@ -163,17 +179,16 @@ async fn has_ended(gateway: &Gateway, location: &LineLocation) -> bool {
 
 /// Returns when the connection must end. While the cluster is unavailable, the last lease holds.
 async fn revoked(gateway: &Gateway, id: &str, mut tunnel: Tunnel, device: Option<&Principal>) -> Refusal {
-    let mut checked = None;
     while tunnel.is_current() {
         sleep(CHECK_EVERY).await;
         let check = async {
             if let Some(device) = device {
-                lines::recheck(gateway, device, &mut checked).await?;
+                authorize(gateway, device).await?;
             }
             find(gateway, id).await
         };
         match timeout(4 * CHECK_EVERY, check).await {
-            Ok(Ok(renewed)) => tunnel.renewed_s = renewed.renewed_s,
+            Ok(Ok(renewed)) => tunnel.renewed_s = renewed.document.renewed_s,
             Ok(Err(refusal @ Refusal::Denied(_))) => return refusal,
             _ => {}
         }

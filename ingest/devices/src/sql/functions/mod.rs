@@ -28,6 +28,7 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     // Null, because Undefined would leave a payload's field of the alias's name in the result.
     ("thingname", 0..=0, |scope, _| Some(scope.input.thing.into())),
     ("timestamp", 0..=0, |scope, _| Some(scope.input.timestamp_ms.into())),
+    ("get_user_properties", 0..=1, user_properties),
     ("newuuid", 0..=0, |_, _| Some(crate::new_uuid().into())),
     ("sql_version", 0..=0, |_, _| Some("2016-03-23".into())),
     ("parse_time", 2..=3, time::parse_time),
@@ -89,6 +90,16 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("atan2", 2..=2, |_, args| binary(args, f64::atan2)),
 ];
 const BOUND_SEPARATELY: &str = "isnull, isundefined, nanvl, regexp_matches, regexp_replace, regexp_substr and cast";
+
+/// MQTT 5's: the values of one name, or else all pairs.
+fn user_properties(scope: Scope, args: &[Value]) -> Option<Value> {
+    let pairs = scope.input.user_properties.iter();
+    let Some(wanted) = args.first() else {
+        return Some(pairs.map(|(name, value)| Value::from_iter([(name.as_str(), value.as_str())])).collect());
+    };
+    let values = Vec::from_iter(pairs.filter(|(name, _)| wanted == name).map(|(_, value)| value.as_str()));
+    if values.is_empty() { None } else { Some(values.into()) }
+}
 
 /// Checks a call when the rule is parsed.
 pub fn bind(name: &str, mut arguments: Vec<Expr>) -> Result<Expr, String> {

@@ -42,6 +42,10 @@ pub async fn register(call: &Call<'_>) -> Reply {
 pub async fn describe(call: &Call<'_>) -> Reply {
     let stored = call.registry.get::<Certificate>(&call.name).await?;
     let mut description = to_json(call, &stored);
+    if let Ok(x509) = X509::from_pem(&stored.document.pem) {
+        let (not_before, not_after) = x509.validity_s();
+        description["validity"] = json!({ "notBefore": not_before, "notAfter": not_after });
+    }
     description["certificatePem"] = stored.document.pem.into();
     Ok(json!({ "certificateDescription": description }))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use braid_devices::certificate::Certificate;
+use braid_devices::certificate::{Certificate, FormerPolicies};
 use braid_devices::credentials::CredentialChange;
 use braid_devices::registry::{RegistryError, Thing, ThingChange};
 use serde::Deserialize;
@@ -34,7 +34,8 @@ pub async fn create(call: &Call<'_>) -> Reply {
         }
         created => created?,
     }
-    Ok(json!({ "thingName": call.name, "thingArn": call.arn("thing", &call.name) }))
+    let id = get(call).await?.id().to_uuid(&call.name);
+    Ok(json!({ "thingName": call.name, "thingArn": call.arn("thing", &call.name), "thingId": id }))
 }
 
 pub async fn describe(call: &Call<'_>) -> Reply {
@@ -79,7 +80,7 @@ pub async fn attach(call: &Call<'_>) -> Reply {
         return Err(invalid(format!("thingPrincipalType must be {EXCLUSIVE}")));
     }
     get(call).await?;
-    call.registry.assign_certificate(&call.principal()?, &call.name).await?;
+    call.registry.assign_certificate(&call.principal()?, &call.name, FormerPolicies::Keep).await?;
     change(call, CredentialChange::AddRegistered(call.principal()?)).await
 }
 
@@ -121,6 +122,11 @@ async fn principal_arns(call: &Call<'_>) -> Result<(Vec<String>, Option<String>)
 }
 
 fn to_json(call: &Call, name: &str, thing: &Thing) -> Value {
-    let arn = call.arn("thing", name);
-    json!({ "thingName": name, "thingArn": arn, "defaultClientId": name, "attributes": thing.attributes })
+    json!({
+        "thingName": name,
+        "thingArn": call.arn("thing", name),
+        "thingId": thing.id().to_uuid(name),
+        "defaultClientId": name,
+        "attributes": thing.attributes,
+    })
 }
