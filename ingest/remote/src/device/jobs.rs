@@ -1,23 +1,27 @@
 //! Takes the thing's executions one at a time: download, handler, report.
 //!
-//! Invariant: a handler starts only with a verified file, just after a gateway has said that the execution is still in
-//! progress, and only once for it unless `rerun` is set.
+//! Invariant: a handler starts only with a verified file, and only once for an execution unless `rerun` is set. Its first run
+//! starts just after a gateway has said that the execution is still in progress. A rerun needs no gateway, because the update
+//! that it checks may have broken the network.
 
 use std::convert::Infallible;
+use std::fs;
 use std::io;
 use std::path::PathBuf;
 
 use braid_remote::dial::Dialer;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::backoff::Backoff;
-use crate::config::Config;
+use crate::config::{Config, Handler};
 use crate::download::{DownloadError, JobFile, bytes_on_disk};
-use crate::handler;
+use crate::handler::{self, Circumstances};
 use crate::journal::{self, Journal, Outcome};
 use crate::mqtt::JobsClient;
+use crate::{files, output};
 
 /// A handler that crashes the device must not do so for ever.
 const STARTS_MAX: u32 = 3;
@@ -41,6 +45,22 @@ impl Execution {
         format!("{}/{}/{}", self.job_id, self.execution_number, self.queued_at)
     }
 
+    /// The reverse of [`Execution::id`].
+    fn from_journal(journal: &Journal) -> Option<Execution> {
+        let [job_id, number, queued_at] = Vec::from_iter(journal.execution.split('/'))[..] else { return None };
+        Some(Execution {
+            job_id: job_id.into(),
+            execution_number: number.parse().ok()?,
+            queued_at: queued_at.parse().ok()?,
+            status: "IN_PROGRESS".into(),
+            job_document: serde_json::from_slice(&fs::read(journal.document_path()).ok()?).ok()?,
+        })
+    }
+
+    fn handler<'a>(&self, config: &'a Config) -> Option<&'a Handler> {
+        config.handlers.get(self.job_document["operation"].as_str()?)
+    }
+
     fn file(&self) -> io::Result<JobFile> {
         JobFile::deserialize(&self.job_document["file"])
             .map_err(|error| io::Error::other(format!("the document's `file`: {error}")))
@@ -57,6 +77,9 @@ struct Runner<'a> {
 pub async fn run_forever(config: &Config, dialer: &Dialer) -> Infallible {
     let (mut runner, mut backoff) =
         (Runner { config, dialer, client: JobsClient::new(config, dialer) }, Backoff::default());
+    if let Err(error) = runner.rerun().await {
+        warn!("can't rerun the interrupted handler: {error}");
+    }
     loop {
         match runner.take_next().await {
             Ok(()) => backoff = Backoff::default(),
@@ -69,6 +92,30 @@ pub async fn run_forever(config: &Config, dialer: &Dialer) -> Infallible {
 }
 
 impl Runner<'_> {
+    /// Runs a handler again that a restart has interrupted. [`Runner::take_next`] then finds its outcome in the journal.
+    async fn rerun(&mut self) -> io::Result<()> {
+        let Some(mut journal) = Journal::load(&self.config.state_dir)? else { return Ok(()) };
+        let is_due = journal.outcome.is_none() && (1..STARTS_MAX).contains(&journal.starts);
+        let Some(execution) = Execution::from_journal(&journal).filter(|_| is_due) else { return Ok(()) };
+        let Some(handler) = execution.handler(self.config).filter(|handler| handler.rerun) else { return Ok(()) };
+        info!("the job {:?} begins again", execution.job_id);
+        handler::wait_for_orphan(handler, &journal).await?;
+        let is_online = timeout(handler.rerun_wait, self.client.call("get", json!({}))).await.is_ok();
+        let mut file = None;
+        if let Ok(wanted) = execution.file() {
+            let path = wanted.path_in(&journal.directory)?;
+            if wanted.matches(&path).await.unwrap_or(false) {
+                file = Some(path);
+            } else if is_online {
+                file = timeout(handler.timeout, self.download(&execution, &journal)).await.ok().and_then(Result::ok);
+            }
+        }
+        let circumstances = Circumstances { file: file.as_deref(), is_online };
+        let outcome = self.run(handler, &execution, circumstances, &mut journal).await?;
+        info!("the job {:?} has run again: {outcome:?}", execution.job_id);
+        Ok(())
+    }
+
     async fn take_next(&mut self) -> io::Result<()> {
         let rejected = |response: Value| io::Error::other(response.to_string());
         // An execution in progress comes first, so this also resumes after a restart.
@@ -88,11 +135,24 @@ impl Runner<'_> {
             Outcome::Failed(why) => json!({ "status": "FAILED", "statusDetails": details(why) }),
             Outcome::Rejected(why) => json!({ "status": "REJECTED", "statusDetails": details(why) }),
         };
+        if matches!(outcome, Outcome::Failed(_))
+            && let Some(output) = self.output(&execution)
+        {
+            update["statusDetails"]["output"] = output.into();
+        }
         update["executionNumber"] = execution.execution_number.into();
         match self.client.call(&format!("{}/update", execution.job_id), update).await {
             Err(response) if self.current(&execution).await.is_ok() => Err(rejected(response)),
             _ => journal::clear(&self.config.state_dir),
         }
+    }
+
+    /// The end of its handler's output, if the operator may see it.
+    fn output(&self, execution: &Execution) -> Option<String> {
+        let journal = Journal::load(&self.config.state_dir).ok()??;
+        let is_reported = execution.handler(self.config)?.report_output && journal.execution == execution.id();
+        let output = output::tail(&journal.directory);
+        (is_reported && !output.is_empty()).then_some(output)
     }
 
     async fn execute(&mut self, execution: &Execution) -> io::Result<Outcome> {
@@ -102,7 +162,7 @@ impl Runner<'_> {
         if let Some(outcome) = journal.outcome {
             return Ok(outcome);
         }
-        let Some(handler) = operation.as_str().and_then(|name| config.handlers.get(name)) else {
+        let Some(handler) = execution.handler(config) else {
             return Ok(Outcome::Rejected(format!("the device has no handler for the operation {operation}")));
         };
         self.staying_connected(execution, handler::wait_for_orphan(handler, &journal)).await?;
@@ -115,10 +175,21 @@ impl Runner<'_> {
         }
         let file = if has_file { Some(self.download(execution, &journal).await?) } else { None };
         self.current(execution).await?;
+        files::replace(&journal.document_path(), execution.job_document.to_string().as_bytes())?;
+        self.run(handler, execution, Circumstances { file: file.as_deref(), is_online: true }, &mut journal).await
+    }
+
+    async fn run(
+        &mut self,
+        handler: &Handler,
+        execution: &Execution,
+        circumstances: Circumstances<'_>,
+        journal: &mut Journal,
+    ) -> io::Result<Outcome> {
         journal.starts += 1;
         journal.save()?;
         // A cancellation does not stop it: half an installation is worse than a whole one.
-        let run = handler::run(config, handler, execution, file.as_deref(), &journal);
+        let run = handler::run(self.config, handler, execution, circumstances, journal);
         let outcome = self.staying_connected(execution, run).await?;
         journal.outcome = Some(outcome.clone());
         if let Err(error) = journal.save() {
