@@ -11,7 +11,9 @@ use braid_pipeline::Location;
 use braid_stream::Level;
 use rustc_hash::FxHashMap;
 
-use self::Scope::{Account, Cluster, Consumer, Destination, Function, Iam, Resource, Stream, StreamOrConsumer, Table};
+use self::Scope::{
+    Account, Cluster, Consumer, Destination, Devices, Function, Iam, Resource, Stream, StreamOrConsumer, Table,
+};
 
 /// An operation, and the rules for it.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,6 +54,8 @@ pub enum Scope {
     Destination,
     /// An account's users and roles.
     Iam,
+    /// A thing, or the things with an attribute.
+    Devices,
 }
 
 /// Which calls of an operation the audit log records.
@@ -245,6 +249,13 @@ pub const OPERATIONS: &[Operation] = &[
     logged("firehose:TagDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
     logged("firehose:UntagDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
     logged("firehose:UpdateDestination", Resource("delivery")).since(Level::RESOURCES),
+    // These stand in for rights on the devices' table (`aws/dynamodb/delegation/`). Older nodes take them for another service's.
+    logged("iot:CancelJob", Devices).since(Level::FENCING).by_name_only(),
+    logged("iot:CreateJob", Devices).since(Level::FENCING).by_name_only(),
+    logged("iot:DeleteJob", Devices).since(Level::FENCING).by_name_only(),
+    quiet("iot:DescribeEndpoint", Devices).since(Level::FENCING).by_name_only(),
+    quiet("iot:DescribeJob", Devices).since(Level::FENCING).by_name_only(),
+    logged("iot:OpenTunnel", Devices).since(Level::FENCING).by_name_only(),
     logged("kinesis:AddTagsToStream", Stream).alias(CHANGE),
     logged("kinesis:CreateChannel", Resource("channel")).since(Level::RESOURCES),
     logged("kinesis:CreateStream", Stream),
@@ -421,6 +432,7 @@ mod tests {
                 Function => "function",
                 Destination => "destination",
                 Iam => "users, roles",
+                Devices => "thing, thing group",
             };
             let audit = match row.audit {
                 Audit::Always => "always".into(),

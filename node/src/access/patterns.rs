@@ -46,9 +46,9 @@ pub fn check_action(pattern: &str) -> Result<(), String> {
     check_action_among(pattern, |_| true)
 }
 
-/// As [`check_action`], for the policy of a stream, which has no say about destinations, users and roles.
+/// As [`check_action`], for the policy of a stream, which has no say about destinations, users, roles and devices.
 pub fn check_stream_action(pattern: &str) -> Result<(), String> {
-    check_action_among(pattern, |action| !matches!(action.scope, Scope::Destination | Scope::Iam))
+    check_action_among(pattern, |action| !matches!(action.scope, Scope::Destination | Scope::Iam | Scope::Devices))
 }
 
 fn check_action_among(pattern: &str, is_known: fn(&Operation) -> bool) -> Result<(), String> {

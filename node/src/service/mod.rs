@@ -80,7 +80,7 @@ use streams::Streams;
 use tables::Tables;
 use write::Writes;
 
-pub use access::{AuthorizationError, Intent, PartitionKeys, TableTarget, Target};
+pub use access::{AuthorizationError, Intent, PartitionKeys, Permission, TableTarget, Target};
 pub use admin::{Moving, NodeStanding, NodeSummary};
 pub use controllers::balancer::Round;
 pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView};

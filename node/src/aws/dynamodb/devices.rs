@@ -13,6 +13,7 @@ use braid_stream::tables::{Action, Item, Operand, Path, Term, Value, What, Write
 use serde::Deserialize;
 use serde_json::Value as Json;
 
+use super::delegation::TUNNEL;
 use super::{TableFault, TableRequest, attribute};
 use crate::access::Who;
 use crate::service::TableTarget;
@@ -54,6 +55,8 @@ impl TableRequest<'_> {
                 self.encrypt_key(table, what).await?;
             } else if devices::text(key, KIND) == Some(RULE) {
                 self.check_rule(what).await?;
+            } else if devices::text(key, KIND) == Some(TUNNEL) {
+                remove_author(what)?;
             }
         }
         Ok(())
@@ -115,6 +118,16 @@ impl TableRequest<'_> {
         }
         Ok(())
     }
+}
+
+/// A tunnel's author tells gateways that a node has audited it. Only `delegation` may set that.
+fn remove_author(what: &mut What) -> Result<(), TableFault> {
+    match what {
+        What::Put(item) => drop(item.remove(AUTHOR)),
+        What::Update(..) => return Err(TableFault::invalid("a tunnel can only be put or deleted")),
+        What::Delete(_) | What::Check(_) => {}
+    }
+    Ok(())
 }
 
 fn is_authority(item: &Item) -> bool {

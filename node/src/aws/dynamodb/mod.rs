@@ -3,13 +3,14 @@
 //! ```text
 //!  endpoint ─▶ sigv4 ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Tables::call ─▶ JSON
 //! ```
-//! Invariant: an operation only translates, except in `devices.rs` and `batch.rs`. If a change may have been made, the answer never says that it was refused: it is
-//! an internal error, after which AWS's SDKs try again.
+//! Invariant: an operation only translates, except in `devices.rs`, `delegation/` and `batch.rs`. If a change may have been made,
+//! the answer never says that it was refused: it is an internal error, after which AWS's SDKs try again.
 //!
 //! Not here: what tables do (`braid_stream::tables`), and everything else that DynamoDB can. It is refused by name.
 
 mod batch;
 mod definition;
+mod delegation;
 mod devices;
 pub(super) mod endpoint;
 mod expressions;
@@ -18,6 +19,7 @@ pub(super) mod json;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use braid_env::time::Instant;
 use braid_stream::device_store;
@@ -29,6 +31,7 @@ use futures_util::FutureExt;
 use serde_json::{Value as Json, json};
 
 use self::definition::{check, description, index, known_types, schema, types};
+use self::delegation::Delegation;
 use self::input::Input;
 use super::Shared;
 use super::denial::denied;
@@ -179,6 +182,8 @@ struct TableRequest<'a> {
     api: &'a Shared,
     caller: Caller,
     call: Call,
+    /// Set if the caller lacks this call's right on the devices' table, and may only use some of its items.
+    delegation: OnceLock<Delegation>,
 }
 
 /// What an operation returns: a JSON object, or a refusal.
@@ -195,7 +200,7 @@ impl Shared {
     ) -> Answer {
         let call = Call { principal, origin: Origin::Client, deadline, unread: Unread::default() };
         let raw = raw::of_json(body).ok_or_else(Fault::unreadable)?;
-        let asked = TableRequest { api: self, caller, call };
+        let asked = TableRequest { api: self, caller, call, delegation: OnceLock::new() };
         // Boxed as `dyn`: otherwise, the type of the caller's future is nested too deeply for the compiler, which only a build
         // with optimization shows.
         let answer = asked.carry_out(operation, Input::of(&raw)?).boxed().await;
@@ -294,10 +299,21 @@ impl TableRequest<'_> {
 
     async fn allows(&self, operation: &str, table: TableTarget) -> Result<(), TableFault> {
         let operation = Operation::find(SIGNED_FOR, operation).expect("every served operation has a row");
-        Ok(self.api.service.access.authorize(&self.call, operation, Intent::On(Target::Table(table))).await?)
+        match self.api.service.access.authorize(&self.call, operation, Intent::On(Target::Table(table.clone()))).await {
+            Err(AuthorizationError::Denied { denied, .. }) => self.delegate(operation, table, *denied),
+            authorized => Ok(authorized?),
+        }
     }
 
     async fn read(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
+        match self.delegation.get() {
+            Some(delegation) => delegation.read(self, read).boxed().await,
+            None => self.read_all(read).await,
+        }
+    }
+
+    /// Also the items that the caller may not see.
+    async fn read_all(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
         match self.api.service.tables.call(&self.call, &TableCall::Read(read)).await?? {
             TableResult::Read(answer) => Ok(answer),
             TableResult::Written(_) => Err(TableFault::internal("a question was answered as a change")),
@@ -308,6 +324,13 @@ impl TableRequest<'_> {
         if let TableCommand::Write(writes) | TableCommand::WriteOnce { writes, .. } = &mut change {
             self.guard(writes).boxed().await?;
         }
+        match self.delegation.get() {
+            Some(delegation) => delegation.change(self, change).boxed().await,
+            None => self.propose(change).await,
+        }
+    }
+
+    async fn propose(&self, change: TableCommand) -> Result<Result<Vec<Written>, TableError>, TableFault> {
         match self.api.service.tables.call(&self.call, &TableCall::Change(change)).await? {
             Ok(TableResult::Written(written)) => Ok(Ok(written)),
             Ok(TableResult::Read(_)) => Err(TableFault::internal("a change was answered as a question")),

@@ -107,6 +107,12 @@ pub enum Target {
         created_s: Option<u64>,
     },
     Table(TableTarget),
+    /// `thing/NAME`, `thinggroup/KEY=VALUE` or `endpoint`.
+    Devices {
+        account: String,
+        region: String,
+        path: String,
+    },
     /// A delivery, a trigger or the like.
     Resource(ResourceKey),
     /// All resources of a kind in a namespace.
@@ -141,6 +147,11 @@ impl TableTarget {
         let region = region.into();
         let name = name.into();
         TableTarget { account, region, name, index: index.map(Into::into), tags: BTreeMap::new() }
+    }
+
+    /// Some of the devices of the table's account and region.
+    pub fn devices(&self, path: &str) -> Target {
+        Target::Devices { account: self.account.clone(), region: self.region.clone(), path: path.into() }
     }
 
     /// The cluster's name for the table.
@@ -181,6 +192,7 @@ impl Target {
             Target::Stream(stream) | Target::Consumer { stream, .. } => Some(stream),
             Target::Cluster | Target::Iam { .. } | Target::Account { .. } | Target::Table(_) => None,
             Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => None,
+            Target::Devices { .. } => None,
         }
     }
 }

@@ -244,6 +244,7 @@ impl AccessControl {
                 None
             }
             Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => None,
+            Target::Devices { .. } => None,
         }
     }
 
@@ -269,6 +270,9 @@ impl AccessControl {
                 let index = index.as_ref().map(|index| format!("/index/{index}")).unwrap_or_default();
                 let arn = table_arn(account, region, name) + &index;
                 (Resource { arn, account: account.clone(), tags: tags.clone() }, None)
+            }
+            Target::Devices { account, region, path } => {
+                bare(format!("arn:aws:iot:{region}:{account}:{path}"), account)
             }
             Target::Resource(key) => (self.resource_in_policies(key), None),
             Target::Resources { kind, namespace } => (self.kind_in_policies(kind, namespace, "*"), None),
@@ -308,7 +312,9 @@ impl AccessControl {
             Target::Consumer { stream, name, created_s } => self.known_consumer(stream, name, *created_s).is_some(),
             Target::Cluster | Target::Iam { .. } | Target::Account { .. } | Target::Table(_) => true,
             Target::Resource(key) => self.cluster.in_catalog(|catalog| catalog.resources().contains_key(key)),
-            Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => true,
+            Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) | Target::Devices { .. } => {
+                true
+            }
         };
         if !is_known {
             self.cluster.current_catalog(call).await?;

@@ -142,7 +142,8 @@ impl AccessControl {
         })
     }
 
-    /// The target that `STREAM`, `STREAM/consumer/NAME`, `TABLE`, `TABLE/index/NAME` or a destination's URL names. No name
+    /// The target that `STREAM`, `STREAM/consumer/NAME`, `TABLE`, `TABLE/index/NAME`, `THING`, `KEY=VALUE` or a
+    /// destination's URL names. No name
     /// means all of them.
     fn named_target(&self, account: &str, action: &Operation, name: &str) -> Result<Target, Error> {
         let scope = action.scope;
@@ -160,6 +161,15 @@ impl AccessControl {
                 Target::Function { namespace, name: if name.is_empty() { "*" } else { name }.into() }
             }
             (Scope::Destination, _) => Target::Destination(named_destination(action, name)?),
+            (Scope::Devices, _) => {
+                let path = match name {
+                    _ if action.id == "iot:DescribeEndpoint" => "endpoint".into(),
+                    "" => "thinggroup/*".into(),
+                    _ if name.contains('=') => format!("thinggroup/{name}"),
+                    _ => format!("thing/{name}"),
+                };
+                Target::Devices { account, region, path }
+            }
             (Scope::Table, _) => {
                 let (table, index) = name.split_once("/index/").map_or((name, None), |(a, b)| (a, Some(b)));
                 Target::Table(TableTarget::new(&account, &region, if table.is_empty() { "*" } else { table }, index))
