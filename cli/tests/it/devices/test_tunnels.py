@@ -85,7 +85,7 @@ class Tunnels(unittest.TestCase):
         fleet, port = self.fleet, free_ports(1)
         page = (ROOT / "docs/use/remote-devices.md").read_text()
         section = page.split("## Tunnels and `braid device`")[1].split("\n## ")[0].replace(":2222", f":{port}")
-        config, commands = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
+        config, commands, _firmware = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
         config = config.replace(':22"', f':{greeter("SSH")}"').replace(':4575"', f':{self.near.mqtt}"')
         (fleet.home / "device.toml").write_text(config)
         device, tunnel, listing = commands.splitlines()
