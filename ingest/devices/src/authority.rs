@@ -188,9 +188,15 @@ impl Authority {
     }
 
     fn check_decrypted(&self) -> Result<(), RegistryError> {
-        let why = "the key of the devices' CA is encrypted: to use it, a user needs dynamodb:PutItem on the table \
-                   braid-devices, and the nodes need the cluster key that encrypted it";
-        if self.is_encrypted() { Err(RegistryError::Refused(why.into())) } else { Ok(()) }
+        let why = if self.is_encrypted() {
+            "the key of the devices' CA is encrypted: to use it, a user needs dynamodb:PutItem on the table braid-devices, \
+             and the nodes need the cluster key that encrypted it"
+        } else if self.key.is_empty() {
+            "to use the key of the devices' CA, a user needs dynamodb:PutItem on the table braid-devices"
+        } else {
+            return Ok(());
+        };
+        Err(RegistryError::Refused(why.into()))
     }
 }
 

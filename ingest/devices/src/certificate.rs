@@ -66,9 +66,14 @@ impl Certificate {
 
     /// Whether it was last attached to another thing than this one, which may have had the same name. `None`: the thing is
     /// about to be created.
-    fn was_anothers(&self, name: &str, thing: Option<&Thing>) -> bool {
+    fn was_anothers(&self, id: &str, name: &str, thing: Option<&Thing>) -> bool {
         let Some(last) = &self.thing else { return false };
-        last != name || !thing.is_some_and(|thing| thing.is_meant_by(self.thing_id))
+        let is_the_same = |thing: &Thing| match self.thing_id {
+            Some(thing_id) => thing_id == thing.id(),
+            // The release c9a1787e has attached it, and the things of that release have no random id.
+            None => thing.random_id.is_none() || thing.has_registered(id),
+        };
+        last != name || !thing.is_some_and(is_the_same)
     }
 }
 
@@ -105,7 +110,7 @@ impl Registry {
             let thing = self.table.get::<Thing>(name).await?.map(|stored| stored.document);
             let thing_id = thing.as_ref().map(Thing::id);
             let mut new = Certificate { thing: Some(name.into()), thing_id, ..old.document.clone() };
-            if former == FormerPolicies::Drop && old.document.was_anothers(name, thing.as_ref()) {
+            if former == FormerPolicies::Drop && old.document.was_anothers(id, name, thing.as_ref()) {
                 new.policies = None;
             }
             match self.table.write([Write::replace(&old, &new)]).await {

@@ -110,7 +110,11 @@ impl Registry {
 
     /// Does nothing if it is closed.
     pub async fn close_tunnel(&self, id: &str) -> Result<(), RegistryError> {
+        let has_tag = !self.has_author(id).await?;
         self.table.write([Write::delete(Tunnel::KIND, id)]).await?;
+        if !has_tag {
+            return Ok(());
+        }
         match self.client.tag_stream(BUS, BTreeMap::new(), vec![tag(id)]).await {
             // The user has only delegated rights. A tag without its item opens nothing.
             Err(error) if error.reason() == Some(Reason::PermissionDenied) => Ok(()),

@@ -138,6 +138,11 @@ impl Policy {
         asking.action.is_put() && self.0.iter().any(tests_key) && !is_allowed()
     }
 
+    /// Whether it denies the action on some resource, or under some condition.
+    pub fn has_deny_of(&self, action: &Operation) -> bool {
+        self.0.iter().any(|statement| statement.deny && statement.covers(action))
+    }
+
     /// The networks that its conditions name.
     pub fn networks(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().flat_map(|statement| &statement.conditions).flat_map(Condition::networks).copied()
@@ -222,11 +227,14 @@ impl Statement {
 
     /// Whether it covers the call's action and resource.
     fn is_about(&self, asking: &Asking) -> bool {
+        self.covers(asking.action) && self.reaches(asking)
+    }
+
+    fn covers(&self, action: &Operation) -> bool {
         // The patterns of a NotAction have the opposite of the statement's effect.
         let covers = if self.deny == self.actions.is_negated { grants } else { withholds };
-        (self.deny || !self.actions.is_negated || !asking.action.by_name_only)
-            && self.actions.holds(|pattern| covers(pattern, asking.action))
-            && self.reaches(asking)
+        (self.deny || !self.actions.is_negated || !action.by_name_only)
+            && self.actions.holds(|pattern| covers(pattern, action))
     }
 
     fn decide(&self, asking: &Asking) -> Decision {

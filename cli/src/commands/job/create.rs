@@ -68,13 +68,14 @@ pub struct Args {
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent, conflicts_with = "abort_above")]
     abort_failed: Option<f64>,
     /// Apply --abort-failed once N executions have finished [default: 10, or half of the things]
-    #[arg(long, value_name = "N", requires = "abort_failed", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", requires = "abort_failed", conflicts_with = "abort_above")]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
     abort_min_finished: Option<u64>,
     /// Stop when more than this share of the things reached have failed; offline things dilute it
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     abort_above: Option<f64>,
     /// Apply --abort-above once the job has reached N things, or all
-    #[arg(long, value_name = "N", default_value_t = 10, requires = "abort_above")]
+    #[arg(long, value_name = "N", default_value_t = 10, requires = "abort_above", conflicts_with = "abort_failed")]
     abort_after: u64,
     #[command(flatten)]
     source: FileArgs,

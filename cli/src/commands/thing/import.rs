@@ -31,11 +31,28 @@ use crate::output::{Format, print_json, print_result, print_table, steps, table}
 const ROWS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 /// In the name of a column that must not become an attribute, which every reader of the registry sees.
-const SECRET_PARTS: [&str; 7] = ["passw", "passphrase", "passcode", "pwd", "secret", "credential", "kennwort"];
+const SECRET_PARTS: [&str; 16] = [
+    "passw",
+    "passphrase",
+    "passcode",
+    "pwd",
+    "secret",
+    "credential",
+    "psk",
+    "keyhex",
+    "pincode",
+    "authcode",
+    "connectionstring",
+    "kennwort",
+    "schlüssel",
+    "motdepasse",
+    "contraseña",
+    "senha",
+];
 /// The same, but only at the end of one of the name's words: `AppKey` and `Token 2`, but not `Keyboard`.
-const SECRET_ENDINGS: [&str; 5] = ["key", "keys", "token", "tokens", "psk"];
+const SECRET_ENDINGS: [&str; 4] = ["key", "keys", "token", "tokens"];
 /// The same, but only as a whole word.
-const SECRET_WORDS: [&str; 5] = ["pass", "pw", "pin", "puk", "auth"];
+const SECRET_WORDS: [&str; 8] = ["pass", "pw", "pin", "puk", "auth", "ki", "opc", "sas"];
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -182,7 +199,9 @@ impl Args {
                 _ if value.contains("PRIVATE KEY-----") => {
                     return Err(format!("the column {column:?} has a private key, which would be readable by all"));
                 }
-                _ if suggests_secret(column) && !self.public_column.contains(column) => {
+                _ if suggests_secret(column)
+                    && !self.public_column.iter().any(|name| name.eq_ignore_ascii_case(column)) =>
+                {
                     return Err(format!(
                         "the column {column:?} would be readable by all: call it password or psk, or remove it; \
                          if it is no secret, name it with --public-column"

@@ -92,9 +92,16 @@ class Gateway(Program):
         self.wait_for("is ready")
         return self
 
-    def bus_bytes(self, direction):
+    def find_metric(self, series):
         metrics = urllib.request.urlopen(f"http://127.0.0.1:{self.metrics}/metrics").read().decode()
-        return int(re.search(rf'bus_bytes_total{{direction="{direction}"}} (\d+)', metrics)[1])
+        return re.search(rf"{series} (\d+)", metrics)
+
+    def bus_bytes(self, direction):
+        return int(self.find_metric(f'bus_bytes_total{{direction="{direction}"}}')[1])
+
+    def dropped(self, reason):
+        found = self.find_metric(f'dropped_total{{reason="{reason}"}}')
+        return int(found[1]) if found else 0
 
 
 class Fleet:

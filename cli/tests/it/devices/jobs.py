@@ -14,8 +14,8 @@ from fleet import BOUND_S, Device, eventually
 class Worker(Device):
     """A device that speaks AWS's job topics by hand."""
 
-    def __init__(self, fleet, thing, port):
-        super().__init__(fleet, thing, port)
+    def __init__(self, fleet, thing, port, files=None):
+        super().__init__(fleet, files or thing, port, thing)
         self.prefix = f"$aws/things/{thing}/jobs/"
         if self.wait(self.client.subscribe(self.prefix + "#", 1)[1]) is None:
             raise ConnectionError

@@ -5,12 +5,15 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import boto3
+from botocore import UNSIGNED
 from botocore.config import Config
 
 
 def aws(service, url, key="test:test", ca=None, certificate=None):
-    session = boto3.Session(*key.split(":"), region_name="us-east-1")
-    config = Config(retries={"total_max_attempts": 1}, client_cert=certificate)
+    """Without a key, requests are not signed."""
+    session = boto3.Session(*(key or ":").split(":"), region_name="us-east-1")
+    signing = {} if key else {"signature_version": UNSIGNED}
+    config = Config(retries={"total_max_attempts": 1}, client_cert=certificate, **signing)
     return session.client(service, endpoint_url=url, verify=ca, config=config)
 
 

@@ -14,7 +14,7 @@ from fleet import Gateway, eventually
 CON, NON, ACK, RST = range(4)
 GET, POST, PUT, DELETE = range(1, 5)
 CREATED, DELETED, CHANGED, CONTENT, CONTINUE = 65, 66, 68, 69, 95
-BAD_REQUEST, FORBIDDEN, NOT_FOUND, TOO_LARGE = 128, 131, 132, 141
+BAD_REQUEST, BAD_OPTION, FORBIDDEN, NOT_FOUND, TOO_LARGE = 128, 130, 131, 132, 141
 OBSERVE, PATH, FORMAT, QUERY, BLOCK2, BLOCK1 = 6, 11, 12, 15, 23, 27
 SENML = (FORMAT, 110)
 Packet = namedtuple("Packet", "kind code id token options payload", defaults=(b"", (), b""))
@@ -40,10 +40,13 @@ def decode(data):
     return Packet(data[0] >> 4 & 3, data[1], data[2] * 256 + data[3], data[4:end], options, bytes(rest))
 
 
-def start_gateway(fleet, *flags):
+def start_gateway(fleet, *flags, settings=""):
     (fleet.home / "files").mkdir(exist_ok=True)
-    settings = 'lwm2m_listen = "127.0.0.1:0"\nplain_lwm2m_listen = "127.0.0.1:0"\n[files]\nlocation = "files"\n'
-    gateway = Gateway(fleet, settings, *flags).ready()
+    settings += 'lwm2m_listen = "127.0.0.1:0"\nplain_lwm2m_listen = "127.0.0.1:0"\n[files]\nlocation = "files"\n'
+    return find_ports(Gateway(fleet, settings, *flags).ready())
+
+
+def find_ports(gateway):
     gateway.coaps, gateway.coap = (int(gateway.wait_for(rf"{x}lwm2m_listen: .*:(\d+)")[1]) for x in " _")
     return gateway
 
@@ -82,7 +85,7 @@ class Meter:
             while (data := link.recv(2048)) and link is self.link:
                 self.received_bytes += len(data)
                 packet = decode(data)
-                if packet.kind in (ACK, RST):
+                if packet.kind in (ACK, RST) or packet.code >= CREATED:
                     self.replies[packet.id] = packet
                 elif packet.code not in self.ignores:
                     code, *rest = responses[data] = responses.get(data) or self.respond(packet)

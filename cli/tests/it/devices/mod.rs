@@ -112,6 +112,28 @@ fn a_large_file_reaches_every_mqtt_device_in_kills() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-devices"]
+fn each_way_into_an_mqtt_gateway_agrees_with_a_model() {
+    run("test_model.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn mqtt_telemetry_arrives_once_through_kills_and_power_cuts() {
+    run("test_telemetry.py");
+}
+
+#[test]
+fn shared_mqtt_subscriptions_choose_a_member_that_can_receive() {
+    run("test_sharing.py");
+}
+
+#[test]
+fn a_user_gets_only_the_delegated_jobs_and_tunnels_of_mqtt_devices() {
+    run("test_delegation.py");
+}
+
+#[test]
 fn mqtt_works_on_a_secured_cluster() {
     run("test_secured.py");
 }

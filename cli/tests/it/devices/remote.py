@@ -41,6 +41,11 @@ def connect(port):
     return socket.create_connection(("127.0.0.1", port), BOUND_S)
 
 
+def frame(value):
+    text = json.dumps(value).encode()
+    return b"\1" + len(text).to_bytes(2, "big") + text
+
+
 def proxy(next_port, most=lambda: float("inf")):
     """A TCP load balancer. It drops both directions at the server's FIN, and cuts after `most()` bytes to the client."""
 

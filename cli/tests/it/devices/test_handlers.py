@@ -4,10 +4,11 @@ import hashlib
 import json
 import os
 import random
+import re
 import signal
 import unittest
 
-from fleet import Fleet, Gateway, eventually
+from fleet import ROOT, Fleet, Gateway, eventually
 from remote import execution, proxy, start_device
 
 HANDLERS = """
@@ -15,6 +16,8 @@ file_bytes_max = "9MiB"
 [handlers]
 download.command = ["sh", "-c", 'cat > $JOB_ID.stdin; echo "$JOB_FILE" > $JOB_ID.path; mv "$JOB_FILE" $JOB_ID.got']
 fail.command = ["false"]
+loud.command = ["sh", "-c", "seq 5000; echo no space left >&2; exit 3"]
+discreet = { command = ["sh", "-c", "echo hunter2; exit 3"], report_output = false }
 missing.command = ["./missing"]
 hang = { command = ["sleep", "60"], timeout = "1s" }
 once.command = ["sh", "wait.sh"]
@@ -36,7 +39,11 @@ class Handlers(unittest.TestCase):
         port = proxy(lambda: cls.gateway.https, lambda: cls.cuts.pop(0) if cls.cuts else 3 << 20)
         files = f'[files]\nlocation = "{fleet.home}/files"\nurl = "https://localhost:{port}"'
         cls.gateway = Gateway(fleet, files).ready()
-        cls.device = start_device(fleet, "cam", f"localhost:{cls.gateway.mqtt}", HANDLERS)
+        (fleet.home / "bin").mkdir()
+        fleet.environment["PATH"] = f"{fleet.home}/bin:{fleet.environment['PATH']}"
+        manual = (ROOT / "docs/use/remote-devices.md").read_text()
+        firmware = re.search(r"\[handlers.firmware][^`]*", manual)[0] + 'rerun_wait = "1s"'
+        cls.device = start_device(fleet, "cam", f"localhost:{cls.gateway.mqtt}", HANDLERS + firmware)
         cls.state = fleet.home / "cam-state/current-job"
 
     def create(self, job, document, flags=""):
@@ -99,6 +106,34 @@ class Handlers(unittest.TestCase):
         for index, (_, reason) in enumerate(cases):
             self.assertIn(reason, execution(self.fleet, f"bad-{index}"))
         self.assertIn("another `braid device`", self.fleet.run("braid device --config cam.toml", 1))
+
+    def test_the_operator_sees_the_end_of_a_failed_handlers_output(self):
+        for job in "loud", "discreet":
+            self.create(job, {"operation": job})
+        self.assertIn(r"4999\n5000\nno space left", execution(self.fleet, "loud"))
+        self.assertIn("no space left", self.fleet.run("braid job executions loud"))
+        self.assertNotIn("hunter2", execution(self.fleet, "discreet"))
+
+    def test_the_manuals_handler_rolls_back_an_update_that_cuts_the_device_off(self):
+        home = self.fleet.home
+        for name in "install-slot", "confirm-slot", "restore-slot", "reboot":
+            (home / "bin" / name).write_text(f'#!/bin/sh\necho "{name} in $PPID."\n')
+            (home / "bin" / name).chmod(0o755)
+
+        def reboot(after):
+            self.device.wait_for(after)
+            handler = int(self.device.wait_for(r"reboot in (\d+)\.")[1])
+            self.device.kill()
+            os.killpg(handler, signal.SIGKILL)
+
+        self.create("update", {"operation": "firmware"}, "--file wait.sh")
+        reboot("install-slot")
+        self.gateway.stop()
+        self.device.start()
+        reboot("restore-slot")
+        self.gateway.start()
+        self.device.start()
+        self.assertRegex(execution(self.fleet, "update"), "(?s)FAILED.*rolled back|rolled back.*FAILED")
 
     def test_after_a_reboot_a_handler_runs_again_only_if_it_may(self):
         for job, expected in ("once", "a restart interrupted"), ("again", "SUCCEEDED"):

@@ -207,6 +207,14 @@ def an_import_can_be_repeated():
     sheet.write_text("User name,Password\nme@x.org,abc\n")
     run("braid thing import things.csv --policy all-topics")
     assert log_in("me@x.org", "abc").connack == "Success"
+    key = "00112233445566778899aabbccddeeff"
+    for column in "Pre-Shared Key", "Token", "PW":
+        sheet.write_text(f"name,{column}\ni-5,{key}\n")
+        assert "readable by all" in run("braid thing import things.csv", 2)
+    sheet.write_text(f"name,PSK,Key\ni-5,{key},blue\n")
+    run("braid thing import things.csv --public-column Key")
+    assert describe("i-5")["attributes"] == {"Key": "blue"} and not (fleet.home / "i-5.pem").exists()
+    assert key not in run("braid thing describe i-5") + run("braid thing list -o json")
 
 
 def an_older_ca_gains_an_rsa_root():

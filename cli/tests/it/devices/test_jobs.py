@@ -14,6 +14,7 @@ from awscrt.mqtt import QoS
 from awsiot import iotjobs, mqtt5_client_builder, mqtt_connection_builder
 from fleet import BOUND_S, ROOT, Device, Fleet, eventually
 from jobs import Worker, describe, download, histories
+from logins import aws
 
 MODEL = random.Random(1).randbytes(1_500_000)
 FAILED, USAGE, NOT_FOUND, REFUSED = 1, 2, 3, 4
@@ -131,6 +132,61 @@ def a_bad_release_stops_at_its_threshold():
     equal([watcher.next_json()["status"] for _ in range(2)], ["IN_PROGRESS", "ABORTED"])
 
 
+def offline_things_do_not_dilute_the_failures():
+    names = [f"far-{n}" for n in range(12)]
+    run(f"braid thing create {' '.join(names)} --attribute ring=far")
+    run("braid job create far --things ring=far --continuous --operation o --abort-failed 50% --abort-min-finished 3")
+    reaches("far", queued=12)
+    for name, outcome, counts in zip(names, ("FAILED", "SUCCEEDED"), ({"failed": 1}, {"succeeded": 1})):
+        Worker(fleet, name, fleet.port + 5).ask("far/update", status=outcome)
+        reaches("far", **counts)
+        equal(describe(fleet, "far")["status"], "in_progress")
+    Worker(fleet, names[2], fleet.port + 5).ask("far/update", status="FAILED")
+    assert "aborted: 1 succeeded, 2 failed, 9 canceled" in run("braid job wait far", FAILED)
+
+
+def a_job_reaches_no_namesake_and_no_thing_that_has_left():
+    run("braid thing create twin-1 twin-2 twin-3 --attribute hw=a")
+    run("braid job create hw-a --things hw=a --operation o --rate 15/min")
+    run("braid thing delete twin-3")
+    run("braid thing create twin-3 --attribute hw=b --dir again")
+    reaches("hw-a", queued=2, removed=1)
+    assert "execution" not in Worker(fleet, "twin-3", fleet.port + 5, "again/twin-3").ask("start-next")
+
+    device = worker("mover", "--attribute ring=beta")
+    run("braid job create beta --things ring=beta --continuous --operation o")
+    reaches("beta", queued=1)
+    run("braid thing update mover --attribute ring=stable")
+    reaches("beta", removed=1)
+    assert "execution" not in device.ask("start-next")
+
+
+def older_clients_need_no_subscription_and_send_numbers_as_text():
+    run("braid thing create plain")
+    run("braid job create plain --thing plain --operation o")
+    reaches("plain", queued=1)
+    device = Device(fleet, "plain", fleet.port + 5)
+    device.publish("$aws/things/plain/jobs/start-next", {})
+    equal(device.next_json()["execution"]["jobId"], "plain")
+    update = {"status": "SUCCEEDED", "executionNumber": "1", "expectedVersion": "2"}
+    device.publish("$aws/things/plain/jobs/plain/update", update)
+    equal(device.next().topic, "$aws/things/plain/jobs/plain/update/accepted")
+
+
+def boto3_runs_a_job_over_https():
+    run("braid thing create web")
+    run("braid job create web --thing web --operation fetch")
+    reaches("web", queued=1)
+    jobs = aws("iot-jobs-data", f"https://localhost:{fleet.port + 6}", None, fleet.ca, fleet.files("web"))
+    equal([job["jobId"] for job in jobs.get_pending_job_executions(thingName="web")["queuedJobs"]], ["web"])
+    execution = jobs.start_next_pending_job_execution(thingName="web")["execution"]
+    equal(json.loads(execution["jobDocument"]), {"operation": "fetch"})
+    with TestCase().assertRaises(jobs.exceptions.InvalidStateTransitionException):
+        jobs.update_job_execution(thingName="web", jobId="web", status="FAILED", expectedVersion=1)
+    jobs.update_job_execution(thingName="web", jobId="web", status="SUCCEEDED", statusDetails={"a": "b"})
+    equal(jobs.describe_job_execution(thingName="web", jobId="web")["execution"]["statusDetails"], {"a": "b"})
+
+
 def a_slow_rollout_spares_the_waiting_things():
     devices = {name: worker(name) for name in ("slow-1", "slow-2", "slow-3")}
     run(f"braid job create slow --thing {','.join(devices)} --operation o --rate 1/h --abort-above 5% --abort-after 1")
@@ -196,6 +252,8 @@ def no_device_sees_the_job_or_file_of_another():
     other.ask("public/update", status="SUCCEEDED")
     run("braid thing revoke owner")
     equal([status(url), status(others_url)], [403, 403])
+    run("braid thing certify owner --dir again")
+    equal(status(url), 403)
 
 
 def a_url_takes_ranges_and_expires():
@@ -239,6 +297,10 @@ def bad_input_is_refused():
         "--rate 0/s",
         "--abort-above 0.05",
         "--abort-after 3",
+        "--abort-min-finished 1",
+        "--abort-failed 5% --abort-after 1",
+        "--abort-above 5% --abort-min-finished 1",
+        "--abort-failed 5% --abort-min-finished 2",
         "--url-expires 1h",
         "--continuous",
     ):
@@ -252,6 +314,10 @@ SCENARIOS = [
     awsiotsdk_finds_the_job_that_it_has_missed,
     awsiotsdk_is_notified_of_each_next_job,
     a_bad_release_stops_at_its_threshold,
+    offline_things_do_not_dilute_the_failures,
+    a_job_reaches_no_namesake_and_no_thing_that_has_left,
+    older_clients_need_no_subscription_and_send_numbers_as_text,
+    boto3_runs_a_job_over_https,
     a_slow_rollout_spares_the_waiting_things,
     a_timeout_and_a_failure_are_retried,
     a_continuous_job_reaches_later_things_until_it_is_canceled,

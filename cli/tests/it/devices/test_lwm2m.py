@@ -1,4 +1,4 @@
-"""LwM2M on two gateways: the commands of the docs, queue mode, firmware, strangers and revocation."""
+"""LwM2M on two gateways: the commands of the docs, queue mode, firmware, bursts, strangers and revocation."""
 
 import json
 import os
@@ -10,6 +10,7 @@ from fleet import BOUND_S, ROOT, Fleet, eventually
 from lwm2m import Meter, start_gateway, udp
 
 TEMPERATURE = "/3303/0/5700"
+UNKNOWN_CRITICAL_OPTION = 21
 fleet = Fleet()
 run = fleet.run
 
@@ -28,7 +29,7 @@ def operations():
     assert run("braid thing read meter /3/0/0") == "long " * 300 + "\n"
     run("braid thing write meter /3/0/14 -05:00 --wait 60s")
     assert meter.written["/3/0/14"].endswith(b"-05:00")
-    assert meter.request("rd/meter", options=[(coap.QUERY, "lt=0")]) == coap.BAD_REQUEST
+    assert meter.request("rd/meter", options=[(coap.QUERY, "lt=-1")]) == coap.BAD_REQUEST
     first.wait_for("from meter over LwM2M is refused: .lt must be")
     run("braid thing read meter /9", 3)
     run("braid thing write meter /1/0/1 soon", 2)
@@ -71,6 +72,73 @@ def firmware():
     install("v2", 1, "succeeded")
     run("braid job create v3 --thing meter --file firmware.bin --operation firmware")
     install("v3", 8, "failed")
+
+
+def plain_meter(name):
+    """A registered device, and the topics and documents that it has published."""
+    run(f"braid thing create {name} --plain-lwm2m")
+    run(f"braid stream create {name}")
+    sql = f"SELECT *, topic(4) AS event FROM '$braid/lwm2m/{name}/+'"
+    run(f"braid rule create {name} {shlex.quote(sql)} --stream {name}")
+    device = Meter(fleet, name).connect(first)
+    assert device.register() == coap.CREATED
+    return device, lambda event: [record for record in fleet.records(name) if record["event"] == event]
+
+
+def bursts():
+    device, stored = plain_meter("burst")
+    run(f"braid thing observe burst {TEMPERATURE}")
+    for value in range(200):
+        device.send(device.notification(TEMPERATURE, value)._replace(kind=coap.NON))
+    eventually("the burst", lambda: len(stored("values")) == 201)
+    assert [record["values"][TEMPERATURE] for record in stored("values")] == [21.5, *range(200)]
+
+    older, newer = (device.notification(TEMPERATURE, value) for value in (300, 301))
+    assert [device.call(packet).kind for packet in (newer, older)] == [coap.ACK] * 2
+    assert [stored(event)[-1]["values"][TEMPERATURE] for event in ("values", "late")] == [301, 300]
+
+    before = first.dropped("unobserved")
+    assert device.call(device.notification(TEMPERATURE, 0)._replace(token=b"unknown")).kind == coap.RST
+    assert first.dropped("unobserved") == before + 1
+
+
+def the_standards():
+    device, stored = plain_meter("strict")
+    assert device.request("rd/strict", options=[(coap.QUERY, "lt=0")]) == coap.CHANGED
+    assert stored("updated")[-1]["lifetime"] == 0 and run("braid thing read strict /3/0/9") == "87\n"
+    assert device.request("rd/strict", options=[(UNKNOWN_CRITICAL_OPTION, 1)]) == coap.BAD_OPTION
+    device.send(coap.Packet(coap.NON, coap.POST, next(device.ids), b"non", [(coap.PATH, "rd"), (coap.PATH, "strict")]))
+    eventually("a response", lambda: (coap.CHANGED, b"non") in [(it.code, it.token) for it in device.replies.values()])
+
+    samples = [{"n": "/19/0/0", "vd": text, "t": 1e9} for text in ("+/8=", "-_4")]
+    assert device.request("dp", json.dumps(samples).encode(), [coap.SENML]) == coap.CHANGED
+    assert [record["values"]["/19/0/0"]["base64"] for record in stored("values")] == ["+/8=", "+/4="]
+
+    run(f"braid thing observe strict {TEMPERATURE}")
+    device.call(coap.Packet(coap.CON, coap.NOT_FOUND, next(device.ids), device.tokens.pop(TEMPERATURE)))
+    assert "ended" in run("braid thing describe strict")
+    assert device.request("rd/strict", b"</3/0>,</3303/0>") == coap.CHANGED
+    eventually("the observation's renewal", lambda: TEMPERATURE in device.tokens)
+
+
+def a_device_that_restarts_on_an_execute_gets_only_one():
+    device, _ = plain_meter("looper")
+    respond, restarts = device.respond, []
+
+    def restart_on_execute(request):
+        if request.code != coap.POST:
+            return respond(request)
+        restarts.append(request)
+        device.ignores = (coap.GET, coap.POST, coap.PUT)
+        raise ConnectionResetError
+
+    device.respond = restart_on_execute
+    run("braid job create loop --thing looper --file firmware.bin --operation firmware")
+    eventually("the first block", lambda: "/5/0/0" in device.written or not device.update())
+    eventually("the Execute", lambda: restarts)
+    assert device.connect(first).register() == coap.CREATED
+    assert "1 failed" in run("braid job wait loop", 1)
+    assert len(restarts) == 1 and "nor begun the update" in run("braid job executions loop")
 
 
 def hello(link, cookie=b""):
@@ -118,10 +186,10 @@ def strangers():
 def revocation():
     run(f"braid thing observe meter {TEMPERATURE}")
     run("braid thing revoke meter")
-    meter.send(notification := meter.notification(TEMPERATURE, 99))
+    meter.send(notification := meter.notification(TEMPERATURE, 999))
     meter.openssl.wait(BOUND_S)
     assert notification.id not in meter.replies
-    assert {TEMPERATURE: 99} not in [record.get("values") for record in fleet.records("readings")]
+    assert {TEMPERATURE: 999} not in [record.get("values") for record in fleet.records("readings")]
     meter.connect(first)
     first.wait_for('"meter", which has no pre-shared key')
     run("braid thing delete meter --yes")
@@ -133,6 +201,7 @@ with fleet.cleanup:
     fleet.start_dev("--no-gateway")
     run_docs(0)
     first, second, meter = start_gateway(fleet), start_gateway(fleet), Meter(fleet, "meter")
-    for scenario in operations, queue_mode, strangers, firmware, revocation:
+    scenarios = operations, queue_mode, strangers, firmware, bursts, the_standards
+    for scenario in *scenarios, a_device_that_restarts_on_an_execute_gets_only_one, revocation:
         print(scenario.__name__, flush=True)
         scenario()

@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import items
 from fleet import BOUND_S, ROOT, Device, Gateway, Program, eventually, free_ports
-from remote import Tunnel, connect, copy, execution, proxy, serve, start_device
+from remote import Tunnel, connect, copy, execution, frame, proxy, serve, start_device
 from test_secured import OneNode, is_stored
 
 
@@ -29,11 +29,6 @@ def exchange(port, data=b""):
         client.sendall(data)
         client.shutdown(socket.SHUT_WR)
         return client.makefile("rb").read()
-
-
-def frame(value):
-    text = json.dumps(value).encode()
-    return b"\1" + len(text).to_bytes(2, "big") + text
 
 
 class Tunnels(unittest.TestCase):

@@ -104,7 +104,7 @@ async fn authorize(gateway: &Gateway, head: &Parts, address: IpAddr) -> Result<O
     let Some(((job, name), grant)) = names.zip(grant) else { return Ok(None) };
     let Some(thing) = gateway.table().thing(name).await?.map(|stored| stored.document) else { return Ok(None) };
     let found = jobs::find(gateway, name, &thing, job).await?;
-    let Some(Assignment { execution, job }) = found.filter(|found| found.job.admits(found.execution.status)) else {
+    let Some(Assignment { job, .. }) = found.filter(|found| found.job.admits(found.execution.status)) else {
         return Ok(None);
     };
     let Some(file) = job.file.filter(|file| grant.is_signed(file, name, thing.id())) else { return Ok(None) };
@@ -115,11 +115,7 @@ async fn authorize(gateway: &Gateway, head: &Parts, address: IpAddr) -> Result<O
             valid.push(principal.credential.tag());
         }
     }
-    let is_valid = match &grant.credentials {
-        Some(tags) => tags.split('.').all(|tag| valid.iter().any(|known| known == tag)),
-        // The release c9a1787e has made the execution, and its URLs name no credential.
-        None => execution.ids.is_none() && !valid.is_empty(),
-    };
+    let is_valid = grant.credentials.split('.').all(|tag| valid.iter().any(|known| known == tag));
     Ok(is_valid.then(|| (name.to_owned(), file)))
 }
 

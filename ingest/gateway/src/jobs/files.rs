@@ -122,7 +122,7 @@ impl Files {
     pub fn url(&self, job: &str, recipient: &Recipient, file: &JobFile) -> String {
         let Recipient { name, thing, credentials } = recipient;
         let expires = now_s().saturating_add(file.url_valid_s);
-        let grant = Grant { expires, credentials: Some(credentials.clone()), signature: String::new() };
+        let grant = Grant { expires, credentials: credentials.clone(), signature: String::new() };
         let (key, text) = grant.signing_input(file, name, thing.id());
         let signature = BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&key, text.as_bytes()));
         format!("{}/files/{job}/{name}?expires={expires}&credentials={credentials}&signature={signature}", self.url)
@@ -133,8 +133,8 @@ impl Files {
 #[derive(Deserialize)]
 pub struct Grant {
     pub expires: u64,
-    /// See [`Recipient::credentials`]. The URLs of the release c9a1787e have none.
-    pub credentials: Option<String>,
+    /// See [`Recipient::credentials`].
+    pub credentials: String,
     signature: String,
 }
 
@@ -147,10 +147,7 @@ impl Grant {
     }
 
     fn signing_input(&self, file: &JobFile, thing: &str, id: ThingId) -> (hmac::Key, String) {
-        let text = match &self.credentials {
-            Some(credentials) => format!("{thing}/{}/{}/{credentials}", self.expires, id.0),
-            None => format!("{thing}/{}", self.expires),
-        };
+        let text = format!("{thing}/{}/{}/{}", self.expires, id.0, self.credentials);
         (hmac::Key::new(hmac::HMAC_SHA256, file.secret.as_bytes()), text)
     }
 }

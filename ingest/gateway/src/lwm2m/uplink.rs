@@ -82,7 +82,7 @@ pub async fn run(peer: &Peer, mut inbox: mpsc::Receiver<Received>) {
     }
 }
 
-/// Returns the reply. `None`: the message is not stored.
+/// Returns the reply, if there is to be one.
 async fn handle_until_stored(peer: &Peer, received: &Received, blocks: &mut Vec<u8>) -> Option<Packet> {
     let is_sent_again = received.packet.header.get_type() == MessageType::Confirmable;
     loop {
@@ -94,7 +94,11 @@ async fn handle_until_stored(peer: &Peer, received: &Received, blocks: &mut Vec<
         // A device ends an observation whose notification is not acknowledged.
         peer.must_observe.fetch_or(is_sent_again, Relaxed);
         match error {
-            CallError::Gateway(Refusal::Denied(_)) => Dropped::Denied.count(),
+            CallError::Gateway(Refusal::Denied(_)) => {
+                Dropped::Denied.count();
+                let is_request = matches!(received.packet.header.code, MessageClass::Request(_));
+                return is_request.then(|| peer.link.response(&received.packet, ResponseType::Forbidden));
+            }
             _ if is_sent_again => {}
             CallError::Gateway(Refusal::Unavailable(_)) => {
                 tokio::time::sleep(RETRY_AFTER).await;
@@ -118,10 +122,7 @@ async fn handle(peer: &Peer, received: &Received, blocks: &mut Vec<u8>) -> Resul
         });
     }
     match packet.header.code {
-        MessageClass::Request(method) => match handle_request(peer, method, packet, blocks).await {
-            Err(Refusal::Denied(why)) => Ok(peer.link.response(packet, refuse(peer, ResponseType::Forbidden, &why))),
-            handled => Ok(handled?),
-        },
+        MessageClass::Request(method) => Ok(handle_request(peer, method, packet, blocks).await?),
         MessageClass::Response(_) => Ok(coap::empty(packet, notify(peer, packet, received.is_late).await?)),
         _ => Ok(coap::empty(packet, MessageType::Reset)),
     }

@@ -114,8 +114,10 @@ async fn tags(_: &Call<'_>) -> Reply {
 
 async fn endpoint(call: &Call<'_>) -> Reply {
     match call.optional::<String>("endpointType")?.as_deref() {
-        None | Some("iot:Data" | "iot:Data-ATS") => Ok(json!({ "endpointAddress": call.gateway.config.hosts[0] })),
-        Some(_) => Err(invalid("endpointType must be iot:Data-ATS or iot:Data")),
+        None | Some("iot:Data" | "iot:Data-ATS" | "iot:Jobs") => {
+            Ok(json!({ "endpointAddress": call.gateway.config.hosts[0] }))
+        }
+        Some(_) => Err(invalid("endpointType must be iot:Data-ATS, iot:Data or iot:Jobs")),
     }
 }
 

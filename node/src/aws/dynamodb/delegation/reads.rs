@@ -1,4 +1,4 @@
-//! What a user with delegated rights sees: their own things and jobs, without any secret.
+//! What a user with delegated rights sees: their own things, jobs and tunnels, without any secret.
 
 use braid_stream::tables::devices::{AUTHORITY, DOCUMENT, THING};
 use braid_stream::tables::{Condition, Item, Scan, TableAnswer, TableRead, Value};
@@ -80,10 +80,11 @@ impl Delegation {
         Ok(match kind {
             Kind::InTable(AUTHORITY) => self.blank(item, "key"),
             Kind::InStore(THING) => {
-                let may_use = |action| self.check_thing(request, action, item).is_ok();
-                if may_use(CREATE_JOB) || may_use(OPEN_TUNNEL) { self.blank(item, "cert") } else { Err(self.refusal()) }
+                let check = |action| self.check_thing(request, action, item);
+                check(CREATE_JOB).or_else(|_| check(OPEN_TUNNEL)).and_then(|()| self.blank(item, "cert"))
             }
             Kind::InTable(JOB) => self.check_job(request, DESCRIBE_JOB, item),
+            Kind::InTable(TUNNEL) => self.check_tunnel(request, item).await.map(drop),
             Kind::InStore(_) => {
                 let job = match job_name(kind, item) {
                     Some(name) => self.job(request, jobs, name).await?,
@@ -95,11 +96,13 @@ impl Delegation {
         })
     }
 
-    /// Empties a text of the item's document. A null stays: it says that a thing is revoked.
+    /// Empties a text of the item's document. A null stays, because it says that a thing is revoked. So do the ids of registered
+    /// certificates, without which `braid` would report a wrong state.
     fn blank(&self, item: &mut Item, field: &str) -> Result<(), TableFault> {
         let mut document = document(item).ok_or_else(|| self.refusal())?;
         if let Some(secret) = document.get_mut(field).filter(|secret| !secret.is_null()) {
-            *secret = "".into();
+            let words = secret.as_str().unwrap_or_default().split_whitespace();
+            *secret = Vec::from_iter(words.filter(|word| word.starts_with("registered:"))).join(" ").into();
         }
         item.insert(DOCUMENT.into(), Value::S(Json::from(document).to_string()));
         Ok(())

@@ -108,7 +108,10 @@ impl Delegation {
             }
             (Kind::InTable(TUNNEL), What::Put(new)) => self.put_tunnel(request, new, old).await,
             (Kind::InTable(TUNNEL), _) => match old {
-                Some(old) => self.check_tunnel(request, old).await.map(|_| None),
+                Some(old) => {
+                    let terms = self.check_tunnel(request, old).await?;
+                    Ok(Some((OPEN_TUNNEL, tunnel_parameters(old, terms).with("closed", true))))
+                }
                 None => Ok(None),
             },
             (Kind::InStore(TARGETS | EXECUTION), what) => {
@@ -134,6 +137,7 @@ impl Delegation {
     async fn put_job(&self, request: &TableRequest<'_>, new: &Item, old: Option<&Item>) -> Result<Deed, TableFault> {
         let Some(old) = old else {
             self.check_job(request, CREATE_JOB, new)?;
+            check_continuous(request, new)?;
             self.check_authors(request, new).await?;
             return Ok(Some((CREATE_JOB, job_parameters(new))));
         };
@@ -210,12 +214,11 @@ impl Delegation {
             return Err(self.refusal());
         }
         new.insert(AUTHOR.into(), author);
-        let parameters = Parameters::new().with("tunnel", format!("tunnel:{}", name(new))).with("terms", terms);
-        Ok(old.is_none().then_some((OPEN_TUNNEL, parameters)))
+        Ok(old.is_none().then(|| (OPEN_TUNNEL, tunnel_parameters(new, terms))))
     }
 
     /// Returns its terms.
-    async fn check_tunnel(&self, request: &TableRequest<'_>, tunnel: &Item) -> Result<Json, TableFault> {
+    pub(super) async fn check_tunnel(&self, request: &TableRequest<'_>, tunnel: &Item) -> Result<Json, TableFault> {
         let terms = self.terms(tunnel)?;
         let name = terms["thing"].as_str().ok_or_else(|| self.refusal())?.to_owned();
         // The opener also closes the tunnel of a thing that was deleted.
@@ -243,6 +246,20 @@ fn is_unchanged(old: Option<&Item>) -> Condition {
         }
         None => Condition::Not(Box::new(Condition::Exists(Path::of(DOCUMENT)))),
     }
+}
+
+/// A continuous job reaches things that nobody has judged, so it would get around a Deny.
+fn check_continuous(request: &TableRequest, job: &Item) -> Result<(), TableFault> {
+    let is_continuous = document(job).is_some_and(|job| job.get("follows").is_some_and(|follows| !follows.is_null()));
+    let policy = request.call.principal.user().and_then(User::policy);
+    if is_continuous && policy.is_some_and(|policy| policy.has_deny_of(Operation::get(CREATE_JOB))) {
+        return Err(TableFault::invalid("a user with a Deny of iot:CreateJob can't create a continuous job"));
+    }
+    Ok(())
+}
+
+fn tunnel_parameters(tunnel: &Item, terms: Json) -> Parameters {
+    Parameters::new().with("tunnel", format!("tunnel:{}", name(tunnel))).with("terms", terms)
 }
 
 fn job_parameters(job: &Item) -> Parameters {
