@@ -116,8 +116,9 @@ class Handlers(unittest.TestCase):
 
     def test_the_manuals_handler_rolls_back_an_update_that_cuts_the_device_off(self):
         home = self.fleet.home
-        for name in "install-slot", "confirm-slot", "restore-slot", "reboot":
-            (home / "bin" / name).write_text(f'#!/bin/sh\necho "{name} in $PPID."\n')
+        steps = {"install-slot": "touch new", "runs-new-slot": "test -e new", "restore-slot": "rm new"}
+        for name in *steps, "confirm-slot", "reboot":
+            (home / "bin" / name).write_text(f'#!/bin/sh\necho "{name} in $PPID."\n{steps.get(name, "")}')
             (home / "bin" / name).chmod(0o755)
 
         def reboot(after):
@@ -133,7 +134,8 @@ class Handlers(unittest.TestCase):
         reboot("restore-slot")
         self.gateway.start()
         self.device.start()
-        self.assertRegex(execution(self.fleet, "update"), "(?s)FAILED.*rolled back|rolled back.*FAILED")
+        self.assertRegex(execution(self.fleet, "update"), "(?s)FAILED.*not confirmed|not confirmed.*FAILED")
+        self.assertFalse((home / "new").exists())
 
     def test_after_a_reboot_a_handler_runs_again_only_if_it_may(self):
         for job, expected in ("once", "a restart interrupted"), ("again", "SUCCEEDED"):

@@ -1,6 +1,7 @@
 """Shared subscriptions choose a member that may and can receive, on any gateway."""
 
 import json
+import time
 import unittest
 
 from fleet import Device, Fleet, Gateway, eventually
@@ -81,6 +82,27 @@ class Sharing(unittest.TestCase):
         self.publish("busy", range(60))
         eventually("all but one", lambda: len(payloads(idle)) == 59)
         self.assertEqual(payloads(busy) | payloads(idle), set(range(60)))
+
+    def test_a_backlog_does_not_circle_between_slow_members(self):
+        def written():
+            return sum(gateway.bus_bytes("written") for gateway in gateways)
+
+        slow = {"limits": {"ReceiveMaximum": 1}, "options": {"manual_ack": True}}
+        members, before = [self.member("app", "slow", 0, **slow)], written()
+        self.publish("slow", range(80), width=5000)
+        published, received = written() - before, set()
+        members.append(self.member("app", "slow", 1, **slow))
+
+        def take_turns():
+            time.sleep(0.1)
+            for member in members:
+                if not member.messages.empty():
+                    received.add(int((message := member.next()).payload))
+                    member.client.ack(message.mid, 1)
+            return len(received) == 80
+
+        eventually("all messages", take_turns)
+        self.assertLess(written() - before, 3 * published)
 
     def test_a_queue_is_a_group(self):
         device = self.connect("app", "queue", 1)

@@ -113,12 +113,15 @@ class Telemetry(unittest.TestCase):
         self.assertLessEqual(sum(file.stat().st_size for file in probe.state.rglob("*.log")), 1 << 20)
         status = probe.status()
         self.assertEqual((status["full"], status["turned_away"]), (True, 120 - kept))
+        probe.device.kill()
+        probe.start()
+        self.assertEqual(probe.send(lines[:3])[0][:3], "507")
         is_online.append(True)
         probe.drained()
         self.assertEqual(probe.send([probe.request(120)]), ["200"])
         *old, full, has_room, new = probe.drained()
         self.assertEqual([record["n"] for record in (*old, new)], [*range(kept), 120])
-        self.assertEqual((full["event"], has_room["turned_away"]), ("full", 120 - kept))
+        self.assertEqual((full["event"], has_room["turned_away"]), ("full", 3))
 
     def test_a_refused_message_holds_up_no_other_and_can_be_sent_again(self):
         fleet = self.fleet

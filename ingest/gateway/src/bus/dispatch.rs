@@ -159,8 +159,8 @@ impl Job {
                 Some(route) => {
                     postings.push(Posting::new(route, Envelope { group: Some(group), ..self.envelope.clone() }))
                 }
-                // An absent member would not get a message with QoS 0 anyway.
-                None if message.qos > 0 => Dropped::NoMember.count(),
+                // With QoS 0, only a message that a member has passed on was owed to anybody.
+                None if message.qos > 0 || self.envelope.group.is_some() => Dropped::NoMember.count(),
                 None => {}
             }
         }

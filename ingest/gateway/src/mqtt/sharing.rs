@@ -26,6 +26,30 @@ pub struct Load {
     /// Since when its groups' messages have been waiting for its window.
     behind_since: Option<Instant>,
     announced: Option<Instant>,
+    pace: Option<Pace>,
+}
+
+/// How many messages a busy member passes on in each [`POLL`]. It begins with one and doubles, as TCP's slow start does. So
+/// another slow member says that it is busy before it has got the whole backlog, which it would only pass back.
+struct Pace {
+    round_began: Instant,
+    allowance: u32,
+    passed: u32,
+}
+
+impl Pace {
+    fn new() -> Pace {
+        Pace { round_began: Instant::now(), allowance: 1, passed: 0 }
+    }
+
+    fn take(&mut self) -> bool {
+        if self.passed == self.allowance && self.round_began.elapsed() >= POLL {
+            *self = Pace { allowance: self.allowance.saturating_mul(2), ..Pace::new() };
+        }
+        let has_room = self.passed < self.allowance;
+        self.passed += u32::from(has_room);
+        has_room
+    }
 }
 
 impl Load {
@@ -35,6 +59,7 @@ impl Load {
 
     pub fn catch_up(&mut self) {
         self.behind_since = None;
+        self.pace = None;
     }
 
     pub fn is_behind(&self) -> bool {
@@ -55,7 +80,7 @@ impl Load {
     }
 
     /// Whether another member should get this message, which the session has not sent yet.
-    pub fn should_pass(&self, gateway: &Gateway, session: &Session, envelope: &Envelope) -> bool {
+    pub fn should_pass(&mut self, gateway: &Gateway, session: &Session, envelope: &Envelope) -> bool {
         let Some(group) = &envelope.group else { return false };
         let has_left = !session.subscriptions().contains_key(group);
         if !has_left && !self.is_busy() {
@@ -68,6 +93,10 @@ impl Load {
             return false;
         }
         let mut others = routes.online_members(group).filter(|member| *member != session.id());
-        others.any(|member| !envelope.is_refused_by(member) && (has_left || !routes.is_busy(member, now_ms)))
+        if !others.any(|member| !envelope.is_refused_by(member) && (has_left || !routes.is_busy(member, now_ms))) {
+            self.pace = None;
+            return false;
+        }
+        has_left || self.pace.get_or_insert_with(Pace::new).take()
     }
 }

@@ -45,6 +45,8 @@ pub struct Buffer {
     turned_away: Option<u64>,
     /// Where it reports that.
     report_topic: String,
+    /// Whether the disk has refused the last messages.
+    is_unwritable: bool,
 }
 
 #[derive(Copy, Clone)]
@@ -81,12 +83,13 @@ impl Buffer {
             segments: segments.into(),
             next: sent_to,
             cursor,
-            refused: Refused::open(&directory.join("refused"), bytes_max / PARTS, sent_to)?,
+            refused: Refused::open(&directory.join("refused"), bytes_max / PARTS)?,
             read_at: (0, 0),
             read_to: sent_to,
             lost: 0,
             turned_away: None,
             report_topic: format!("braid/{thing}/buffer"),
+            is_unwritable: false,
         };
         buffer.recover()?;
         buffer.bytes = buffer.segments.iter().map(|segment| segment.bytes).sum();
@@ -95,6 +98,7 @@ impl Buffer {
         if sent_to == 0 {
             buffer.read_to = buffer.segments.front().map_or(0, |segment| segment.first);
         }
+        buffer.refused.forget(buffer.read_to..buffer.next)?;
         Ok(buffer)
     }
 
@@ -113,6 +117,12 @@ impl Buffer {
         files::sync_parent(&path)?;
         self.segments.back_mut().expect("it was read").bytes = scanned.valid_to as u64;
         self.next = self.next.max(frames.last().map_or(first, |last| last.number + 1));
+        // The report of its end is still due.
+        let reports_full = |Frame { message, .. }: &Frame| {
+            let event = serde_json::from_slice::<Value>(&message.payload).unwrap_or_default();
+            message.topic == self.report_topic && event["event"] == "full"
+        };
+        self.turned_away = frames.last().is_some_and(reports_full).then_some(0);
         Ok(())
     }
 
@@ -149,7 +159,9 @@ impl Buffer {
             return Ok(());
         }
         let report = self.turned_away.map(|count| self.report(json!({ "event": "has_room", "turned_away": count })));
-        self.write(report.iter().chain(messages))?;
+        let written = self.write(report.iter().chain(messages));
+        self.is_unwritable = written.is_err();
+        written?;
         if let Some(count) = self.turned_away.take() {
             info!("the buffer has room again, after it has turned {count} messages away");
         }
@@ -256,7 +268,7 @@ impl Buffer {
             "waiting": self.waiting(),
             "bytes": self.bytes,
             "buffer_bytes": self.bytes_max,
-            "full": self.is_full(),
+            "full": self.is_full() || self.is_unwritable,
             "turned_away": self.turned_away.unwrap_or(0),
             "refused_bytes": self.refused.recount().ok(),
             "lost": self.lost,

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::frame::Frame;
@@ -20,18 +21,21 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// Removes what a killed process has written for messages that will be sent again.
-    pub fn open(directory: &Path, bytes_max: u64, sent_to: u64) -> io::Result<Refused> {
-        files::create_directory(directory)?;
-        for entry in fs::read_dir(directory)? {
+    pub fn open(directory: &Path, bytes_max: u64) -> io::Result<Refused> {
+        let mut refused = Refused { directory: directory.into(), bytes_max, bytes: 0 };
+        refused.recount().map(|_| refused)
+    }
+
+    /// Removes what a killed process has written for these messages, which will be sent again.
+    pub fn forget(&mut self, numbers: Range<u64>) -> io::Result<()> {
+        for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
-            if super::buffer::number_of(&path).is_some_and(|first| first >= sent_to) {
+            if super::buffer::number_of(&path).is_some_and(|first| numbers.contains(&first)) {
                 fs::remove_file(&path)?;
                 files::sync_parent(&path)?;
             }
         }
-        let mut refused = Refused { directory: directory.into(), bytes_max, bytes: 0 };
-        refused.recount().map(|_| refused)
+        Ok(())
     }
 
     /// Each frame comes with the gateway's reason.
@@ -43,7 +47,9 @@ impl Refused {
         }
         let lines = String::from_iter(frames.iter().map(|(frame, why)| request::to_line(&frame.message, why)));
         let path = self.directory.join(format!("{:020}.jsonl", first.number));
-        files::replace(&path, lines.as_bytes())?;
+        let explain =
+            |error| format!("the gateway refuses a message ({why}), and {} can't be written: {error}", path.display());
+        files::replace(&path, lines.as_bytes()).map_err(|error| io::Error::other(explain(error)))?;
         self.bytes += (lines.len() as u64).next_multiple_of(BLOCK_BYTES);
         tracing::warn!(
             "the gateway has refused {} messages, which are now in {}: {why:?}",

@@ -158,3 +158,18 @@ fn a_request_keeps_its_text_and_gains_its_time() {
     let original = message(7, 3);
     assert_eq!(request::parse(request::to_line(&original, "why").as_bytes(), "taken_ms", NOW_MS), Ok(original));
 }
+
+#[test]
+fn refused_messages_outlast_a_deleted_cursor() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut buffer = open(directory.path());
+    for index in 0..4 {
+        buffer.append(&[message(index, 100_000)]).unwrap();
+    }
+    let first = read_all(&mut buffer).remove(0);
+    buffer.advance(0, 4, &[(first, "denied".into())]).unwrap();
+    drop(buffer);
+    fs::remove_file(directory.path().join("cursor")).unwrap();
+    open(directory.path());
+    assert_eq!(fs::read_dir(directory.path().join("refused")).unwrap().count(), 1);
+}
