@@ -6,7 +6,7 @@ TABLE, STORE = "braid-devices", "braid-devices/store"
 
 
 def home(kind):
-    return STORE if kind in ("thing", "shadow", "session", "retained-cost") else TABLE
+    return STORE if kind in ("thing", "certificate", "shadow", "session", "retained-cost") else TABLE
 
 
 def key(kind, name):

@@ -124,11 +124,13 @@ fn mqtt_telemetry_arrives_once_through_kills_and_power_cuts() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-devices"]
 fn shared_mqtt_subscriptions_choose_a_member_that_can_receive() {
     run("test_sharing.py");
 }
 
 #[test]
+#[ignore = "slow: scripts/test-devices"]
 fn a_user_gets_only_the_delegated_jobs_and_tunnels_of_mqtt_devices() {
     run("test_delegation.py");
 }

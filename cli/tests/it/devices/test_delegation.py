@@ -82,11 +82,12 @@ class Delegation(unittest.TestCase):
         self.run_as_technician(f"tunnel close {Tunnel(self.fleet, 'cam', 'echo').id}")
         for text in tunnel.id, '"closed"':
             eventually("an audit event", lambda text=text: text in self.fleet.run("braid audit export", None))
-        self.fleet.run("braid access user set leaver --allow kinesis:ListStreams")
+        self.fleet.run("braid access user set leaver --replace --allow kinesis:ListStreams")
         self.assertEqual(tunnel.process.wait(BOUND_S), REFUSED)
         self.assertIsNone(others.process.poll())
 
     def test_the_registry_stays_closed(self):
+        self.fleet.run("""braid rule create echo "SELECT * FROM 'in'" --republish out""")
         for line in "thing create mine", "thing update vault --attribute site=north", "thing revoke cam", "rule list":
             code = self.fleet.execute(f"braid --key-file technician.key {line}", None).returncode
             self.assertIn(code, (NOT_FOUND, REFUSED), line)
@@ -96,9 +97,10 @@ class Delegation(unittest.TestCase):
         stored = admins.get_item(**plug)["Item"]
         longest = max(json.dumps(json.loads(stored["d"]["S"])).split('"'), key=len)
         self.assertNotIn(longest, tables.get_item(**plug)["Item"]["d"]["S"])
+        authority = tables.get_item(TableName=items.TABLE, Key=items.key("authority", "devices"))["Item"]
+        self.assertNotRegex(authority["d"]["S"], "PRIVATE KEY|braid-encrypted")
         for call in (
-            lambda: tables.scan(TableName=items.STORE),
-            lambda: tables.get_item(TableName=items.TABLE, Key=items.key("authority", "devices")),
+            lambda: tables.scan(TableName=items.TABLE),
             lambda: tables.put_item(TableName=plug["TableName"], Item=stored),
             lambda: tables.delete_item(**plug),
         ):

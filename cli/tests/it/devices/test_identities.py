@@ -263,6 +263,35 @@ def rules_learn_the_thing_of_the_credential_whatever_a_device_claims():
     equal(things, {0: "certified", 1: "certified", 2: "worded", 3: None, 4: "certified"})
 
 
+def a_certificate_without_a_things_id_gives_a_namesake_no_policy():
+    new_ca("former", "Former")
+    issue("former", "heir-old", "heir")
+    run("braid thing create heir --certificate heir-old.pem")
+    [certificate] = describe("heir")["certificate_ids"]
+
+    def as_in_c9a1787e(document):
+        del document["thing_id"]
+        return {**document, "policies": ["all-topics"]}
+
+    edit("certificate", certificate, as_in_c9a1787e)
+    equal(describe("heir")["certificate_policies"], ["all-topics"])
+    run("braid thing delete heir")
+    run("braid thing create heir")
+    run("braid thing certify heir --certificate heir-old.pem")
+    assert Device(fleet, "heir-old", gateway.mqtt, "heir").subscribe("#").is_failure
+
+
+def a_deletion_leaves_the_session_of_another_thing():
+    run("braid thing create old-line new-line --policy all-topics")
+    for thing in "old-line", "new-line":
+        device = Device(fleet, thing, gateway.mqtt, "line-1", v5=False, clean=False)
+        device.subscribe("orders/line-1")
+        device.close()
+    equal(Device(fleet, "new-line", gateway.mqtt).publish("orders/line-1", "queued"), "Success")
+    run("braid thing delete old-line")
+    equal(Device(fleet, "new-line", gateway.mqtt, "line-1", v5=False, clean=False).next().payload, b"queued")
+
+
 def settings(plain_port):
     return f'plain_mqtt_listen = "127.0.0.1:{plain_port}"\nanonymous_policy = "all-topics"\n'
 
@@ -276,6 +305,8 @@ TOGETHER = [
     guesses_are_limited_but_a_stale_password_locks_nobody_out,
     the_plain_port_is_anonymous_only_on_request,
     a_device_needs_only_rsa,
+    a_certificate_without_a_things_id_gives_a_namesake_no_policy,
+    a_deletion_leaves_the_session_of_another_thing,
     rules_learn_the_thing_of_the_credential_whatever_a_device_claims,
 ]
 
