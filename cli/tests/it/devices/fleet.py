@@ -117,6 +117,13 @@ class Fleet:
         self.dev = Program(self, "dev", BRAID, "dev", "--no-console", f"--port={self.port}", *flags)
         self.dev.wait_for("Stop: Ctrl-C")
 
+    def start_two_gateways(self, things):
+        """On a new cluster, where these things may use all topics. Returns when the gateways are ready."""
+        self.start_dev("--no-gateway", "--no-worker")
+        gateways = [Gateway(self) for _ in range(2)]
+        self.run(f"braid thing create {things} --policy all-topics")
+        return [gateway.ready() for gateway in gateways]
+
     def start_secured(self):
         """Returns the nodes of a cluster with certificates and access keys."""
         ports = range(first := free_ports(9), first + 9, 3)

@@ -4,7 +4,7 @@ import json
 import time
 import unittest
 
-from fleet import Device, Fleet, Gateway, eventually
+from fleet import Device, Fleet, eventually
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
@@ -14,11 +14,7 @@ gateways = []
 
 def setUpModule():
     unittest.addModuleCleanup(fleet.cleanup.close)
-    fleet.start_dev("--no-gateway", "--no-worker")
-    gateways.extend(Gateway(fleet) for _ in range(2))
-    fleet.run("braid thing create app demoted picky --policy all-topics")
-    for gateway in gateways:
-        gateway.ready()
+    gateways.extend(fleet.start_two_gateways("app demoted picky"))
 
 
 def payloads(device):

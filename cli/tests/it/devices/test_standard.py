@@ -30,11 +30,7 @@ gateways = []
 
 def setUpModule():
     unittest.addModuleCleanup(fleet.cleanup.close)
-    fleet.start_dev("--no-gateway", "--no-worker")
-    gateways.extend(Gateway(fleet) for _ in range(2))
-    fleet.run("braid thing create raw --policy all-topics")
-    for gateway in gateways:
-        gateway.ready()
+    gateways.extend(fleet.start_two_gateways("raw"))
 
 
 class Standard(unittest.TestCase):

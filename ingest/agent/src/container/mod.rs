@@ -120,7 +120,10 @@ impl Joiner {
 
     /// A restarted container writes a new log. The last text of its old one must not wait, and so come after this entry.
     fn release_predecessors(&mut self, joining: &Joining, log: &Path, time: &str, emit: &mut impl FnMut(&Held, Text)) {
-        let Some(prefix) = container_prefix(log).filter(|_| !self.held.is_empty()) else { return };
+        if self.held.is_empty() {
+            return;
+        }
+        let Some(prefix) = container_prefix(log) else { return };
         let neighbors = self.held.range((OsStr::from_bytes(prefix).to_owned(), Stdio::Stdout)..);
         let neighbors = neighbors.take_while(|((other, _), _)| other.as_bytes().starts_with(prefix));
         let is_predecessor = |held: &Held| {

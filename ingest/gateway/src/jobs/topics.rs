@@ -101,7 +101,7 @@ fn changes_next(changed: &Execution, pending: &[Assignment]) -> bool {
         // The device has started it out of turn.
         (Status::InProgress, _) => is_next && pending.iter().any(|other| other.execution.queued_ms < next.queued_ms),
         (_, Status::Queued) => changed.started_ms.is_some() || changed.queued_ms <= next.queued_ms,
-        // Both were in progress, and the one that has ended was ahead.
+        // Both were in progress. The next execution changes only if the one that has ended came first.
         _ => {
             let was_ahead = changed.started_ms.is_some() && changed.queued_ms <= next.queued_ms;
             was_ahead && next.started_ms < Some(changed.updated_ms)

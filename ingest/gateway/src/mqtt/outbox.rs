@@ -163,8 +163,9 @@ impl Outbox {
                 self.held = self.take(session).now_or_never().transpose()?;
             }
             let is_passed = |next: &mut Outgoing| {
-                let unsent = next.shared.as_ref().filter(|_| next.attempt != Attempt::Repeated);
-                unsent.is_some_and(|envelope| self.load.should_pass(gateway, session, envelope))
+                let is_unsent = next.attempt != Attempt::Repeated;
+                is_unsent
+                    && next.shared.as_ref().is_some_and(|envelope| self.load.should_pass(gateway, session, envelope))
             };
             if self.passed.len() < PASSED_MAX
                 && let Some(Outgoing { shared: Some(envelope), source, .. }) = self.held.take_if(is_passed)
@@ -236,8 +237,8 @@ impl Outbox {
         }
     }
 
-    /// A message that the client may not receive, or that is larger than it takes, goes to another member of its group. Without
-    /// a group it is dropped, as is one that has expired.
+    /// A message that the client may not receive, or that is larger than it takes, goes to another member of its group, or is
+    /// dropped if it has no group. An expired message is always dropped.
     pub fn send(&mut self, gateway: &Gateway, session: &Session, wire: &mut Wire, outgoing: Outgoing) {
         let Outgoing { message, shared, id, selection, attempt, source } = outgoing;
         let qos = selection.qos;
@@ -254,7 +255,9 @@ impl Outbox {
         if let Source::Bus { number, message_id, .. } = source {
             self.sent_to = Some(number);
             let recent = &mut self.earlier.recent;
-            recent.extend(message_id.filter(|_| attempt != Attempt::Repeated));
+            if attempt != Attempt::Repeated {
+                recent.extend(message_id);
+            }
             recent.drain(..recent.len().saturating_sub(RECENT_MAX));
         }
         self.unacknowledged.extend(id.map(|id| (id, qos, source)));

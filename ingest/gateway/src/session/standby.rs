@@ -108,7 +108,7 @@ async fn dispatch(standby: &mut Held, segment: Segment, group: &str) -> Result<(
     while standby.saved.position < segment.at(until) {
         let (entries, reached) =
             gateway.pages.read(&gateway.bus, segment, standby.saved.position.number(), until).await?;
-        // The member has acknowledged it or passed it on, behind an earlier one that it has not.
+        // The member may have acknowledged or passed on a message while an earlier one was still unacknowledged.
         let is_done =
             |entry: &Entry| standby.saved.outbox.as_ref().is_some_and(|sent| sent.attempt(entry.number).is_none());
         let is_owed = |entry: &Entry| {

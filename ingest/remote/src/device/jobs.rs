@@ -95,8 +95,10 @@ impl Runner<'_> {
     /// Runs a handler again that a restart has interrupted. [`Runner::take_next`] then finds its outcome in the journal.
     async fn rerun(&mut self) -> io::Result<()> {
         let Some(mut journal) = Journal::load(&self.config.state_dir)? else { return Ok(()) };
-        let is_due = journal.outcome.is_none() && (1..STARTS_MAX).contains(&journal.starts);
-        let Some(execution) = Execution::from_journal(&journal).filter(|_| is_due) else { return Ok(()) };
+        if journal.outcome.is_some() || !(1..STARTS_MAX).contains(&journal.starts) {
+            return Ok(());
+        }
+        let Some(execution) = Execution::from_journal(&journal) else { return Ok(()) };
         let Some(handler) = execution.handler(self.config).filter(|handler| handler.rerun) else { return Ok(()) };
         info!("the job {:?} begins again", execution.job_id);
         handler::wait_for_orphan(handler, &journal).await?;

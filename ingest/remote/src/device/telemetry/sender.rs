@@ -92,8 +92,8 @@ impl Sender {
             releases = 0..0;
             if batch > 0 {
                 releases = self.unsent[0].number..self.unsent[batch - 1].number + 1;
-                let (from, to) = (releases.start, releases.end);
-                self.telemetry.on_disk(move |buffer| buffer.advance(from, to, &refused)).await?;
+                let sent = releases.clone();
+                self.telemetry.on_disk(move |buffer| buffer.advance(sent.start, sent.end, &refused)).await?;
                 self.unsent.drain(..batch);
             }
             self.backoff = Backoff::default();
