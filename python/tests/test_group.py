@@ -3,6 +3,7 @@ import subprocess
 
 import braid
 import pytest
+from braid.v1 import braid_pb2 as v1
 from cluster import BOUND_S, wait_for
 from counting import assert_once_and_in_order, open_shards, reshard, take, write
 
@@ -29,6 +30,32 @@ def test_only_processed_batches_are_committed(new_stream):
         assert take(member, 30) == list(range(30))
     stream.delete_group("billing")
     assert stream.groups() == {}
+
+
+def test_a_heartbeat_in_flight_does_not_bring_back_a_member_that_has_left(cluster, stream):
+    async def leave_during_a_heartbeat():
+        async with braid.AsyncClient(cluster.endpoints) as client:
+            member = await client.stream(stream.name).group("billing").__aenter__()
+            call, in_flight, sent = client._transport.call, [], asyncio.Event()
+
+            async def arrive_late(*arguments):
+                await asyncio.sleep(0.3)
+                return await call(*arguments)
+
+            async def delay_heartbeats(request, *arguments):
+                if not isinstance(request, v1.ConsumerGroupHeartbeatRequest) or request.leaves:
+                    return await call(request, *arguments)
+                in_flight.append(asyncio.create_task(arrive_late(request, *arguments)))
+                sent.set()
+                return await asyncio.shield(in_flight[-1])
+
+            client._transport.call = delay_heartbeats
+            await sent.wait()
+            await member.close()
+            await asyncio.gather(*in_flight)
+
+    asyncio.run(asyncio.wait_for(leave_during_a_heartbeat(), BOUND_S))
+    assert not stream.groups()["billing"].members
 
 
 def test_a_group_follows_splits_and_merges_while_a_node_dies(cluster, stream):

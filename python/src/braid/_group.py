@@ -28,6 +28,9 @@ from braid._tasks import cancel, wait_for, wait_for_event
 from braid._transport import Effect, Transport, backoff
 from braid.v1 import braid_pb2 as v1
 
+# Seconds that closing waits for the response to a heartbeat. A node that takes longer is probably down.
+_LAST_HEARTBEAT_TIMEOUT = 2.0
+
 
 @dataclass(frozen=True)
 class GroupOptions:
@@ -208,12 +211,19 @@ class AsyncGroupConsumer(Consumer):
         self._urgent.set()
 
     async def _shut_down(self) -> None:
+        # A cancelled heartbeat can still reach the leader. After the leave, it would bring the member back for a session.
+        with contextlib.suppress(asyncio.TimeoutError):
+            await wait_for(self._stop_between_heartbeats(), _LAST_HEARTBEAT_TIMEOUT)
         await cancel(self._heartbeats)
         await super()._shut_down()
         has_progress = any(lease.has_progress for lease in self._leases.values())
         error = await self._leave()
         if error is not None and has_progress and self._error is None:
             raise error
+
+    async def _stop_between_heartbeats(self) -> None:
+        async with self._sending:
+            await cancel(self._heartbeats)
 
     async def _keep_alive(self, interval: float) -> None:
         attempt = 0
