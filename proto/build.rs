@@ -25,6 +25,10 @@ fn main() -> Result<(), Box<dyn error::Error>> {
     names.enable_type_names();
     // Few runs have one, and a response may have thousands of runs.
     names.boxed(".braid.v1.AppendRun.failure");
+    // The same holds for records with metadata.
+    for message in ["PutRecordRequest", "PutRecordsRequestEntry", "Record"] {
+        names.boxed(format!(".braid.v1.{message}.metadata"));
+    }
     names.skip_debug([".braid.v1.ResourceSecret"]);
     let services = tonic_prost_build::configure().bytes(".").build_transport(false);
     services.codec_path("crate::codec::Counted").compile_fds_with_config(set, names)?;

@@ -13,10 +13,11 @@ use bytes::Bytes;
 /// `count` records of `bytes` each, with distinct keys.
 pub fn records(count: usize, bytes: usize) -> Vec<Record> {
     (0..count)
-        .map(|i| Record {
-            partition_key: PartitionKey::parse(&format!("sensor-{i}")).expect("a short key"),
-            explicit_hash: None,
-            data: Bytes::from(vec![b'x'; bytes]),
+        .map(|i| {
+            Record::new(
+                PartitionKey::parse(&format!("sensor-{i}")).expect("a short key"),
+                Bytes::from(vec![b'x'; bytes]),
+            )
         })
         .collect()
 }

@@ -99,6 +99,8 @@ impl Client {
             max_bytes,
             reader: reader.to_owned(),
             accept_encoded: true,
+            accept_metadata: true,
+            accept_compressed: true,
             track_lag: false,
         };
         let caller = self.caller.bounded().routed_to(group);

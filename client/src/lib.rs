@@ -75,6 +75,7 @@ pub use admin::verify::{ReplicaFault, ReplicaFinding, Verification};
 pub use admin::workers::{Assignment, WorkerReport};
 pub use braid_stream::hash::{HashKeyError, HashRangeError};
 pub use braid_stream::ids::ShardIdError;
+pub use braid_stream::metadata::{Metadata, MetadataBuilder, MetadataError, MetadataRef};
 pub use braid_stream::sequence::SequenceNumberError;
 pub use braid_stream::{GroupId, HashKey, HashRange, NodeId, Offset, SequenceNumber};
 pub use braid_transport::{Channel, ClientTls, Fingerprint, TlsError};

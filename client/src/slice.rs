@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use braid_env::time::from_unix_ms;
 use braid_proto::v1;
 use braid_stream::SequenceNumber;
+use braid_stream::metadata::{Metadata, MetadataRef};
 use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 
@@ -42,6 +43,8 @@ pub struct RecordRef<'a> {
     pub partition_key: &'a str,
     /// The bytes that the producer sent.
     pub data: &'a [u8],
+    /// Its headers and its producer's time.
+    pub metadata: MetadataRef<'a>,
 }
 
 impl RecordSlice {
@@ -76,7 +79,10 @@ impl RecordSlice {
         let (count, mut records) = (self.len(), self.single);
         records.reserve_exact(count - records.len());
         for run in &self.runs {
-            records.extend(run.iter().map(|record| record.with_data(run.records.bytes().slice_ref(record.data))));
+            let buffer = run.records.bytes();
+            let share =
+                |record: RecordRef<'_>| record.with(buffer.slice_ref(record.data), record.metadata.shared_with(buffer));
+            records.extend(run.iter().map(share));
         }
         records
     }
@@ -85,8 +91,8 @@ impl RecordSlice {
 fn decode_runs(v1::EncodedRecords { first, runs }: v1::EncodedRecords) -> Result<Vec<Run>, Unreadable> {
     let mut next =
         first.filter(|_| !runs.is_empty()).ok_or_else(|| Unreadable::because("no position, or no records"))?;
-    let decode = |v1::EncodedRun { records, arrival_ms }| {
-        let records = EncodedRecords::parse(records).map_err(Unreadable::because)?;
+    let decode = |v1::EncodedRun { records, arrival_ms, plain_bytes }| {
+        let records = EncodedRecords::parse_received(records, plain_bytes).map_err(Unreadable::because)?;
         next.arrival_s = arrival_ms / 1_000;
         let first = wire::sequence_at(next, records.count() as usize)?;
         next.offset += u64::from(records.count());
@@ -102,6 +108,7 @@ impl Run {
             arrival: self.arrival,
             partition_key: record.partition_key,
             data: record.data,
+            metadata: record.metadata,
         })
     }
 }
@@ -109,7 +116,7 @@ impl Run {
 impl RecordRef<'_> {
     /// Copies its key and data.
     pub fn to_record(&self) -> Record {
-        self.with_data(Bytes::copy_from_slice(self.data))
+        self.with(Bytes::copy_from_slice(self.data), self.metadata.to_metadata())
     }
 
     /// The records in it, if it is a KPL aggregate. Other records are not copied.
@@ -118,16 +125,16 @@ impl RecordRef<'_> {
         records[0].place.is_some().then_some(records)
     }
 
-    fn with_data(&self, data: Bytes) -> Record {
+    fn with(&self, data: Bytes, metadata: Metadata) -> Record {
         let RecordRef { sequence_number, arrival, partition_key, .. } = *self;
-        Record { sequence_number, arrival, place: None, partition_key: partition_key.to_owned(), data }
+        Record { sequence_number, arrival, place: None, partition_key: partition_key.to_owned(), data, metadata }
     }
 }
 
 impl<'a> From<&'a Record> for RecordRef<'a> {
     fn from(record: &'a Record) -> RecordRef<'a> {
         let Record { sequence_number, arrival, ref partition_key, ref data, .. } = *record;
-        RecordRef { sequence_number, arrival, partition_key, data }
+        RecordRef { sequence_number, arrival, partition_key, data, metadata: record.metadata.view() }
     }
 }
 
@@ -142,8 +149,11 @@ mod tests {
 
     fn run(data: &[&[u8]], arrival_ms: u64) -> v1::EncodedRun {
         let mut records = Vec::new();
-        data.iter().for_each(|data| RecordView { partition_key: "é", explicit_hash: None, data }.encode(&mut records));
-        v1::EncodedRun { records: records.into(), arrival_ms }
+        data.iter().for_each(|data| {
+            RecordView { partition_key: "é", explicit_hash: None, data, metadata: Default::default() }
+                .encode(&mut records)
+        });
+        v1::EncodedRun { records: records.into(), arrival_ms, plain_bytes: 0 }
     }
 
     fn encoded(runs: Vec<v1::EncodedRun>) -> Result<RecordSlice, Unreadable> {
@@ -160,6 +170,7 @@ mod tests {
                 partition_key: "é".to_owned(),
                 data: data.into(),
                 offset: None,
+                metadata: None,
             }
         });
         let old = RecordSlice::decode(single.into(), None).unwrap();

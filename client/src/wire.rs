@@ -17,6 +17,7 @@ use std::time::Duration;
 use braid_env::time::{from_unix_ms, unix_ms};
 use braid_proto::v1;
 use braid_stream::Offset;
+use braid_stream::metadata::{Metadata, MetadataRef};
 use braid_stream::sequence::SECOND_MAX;
 use braid_stream::{GroupId, HashKey, HashRange, NodeId, SequenceNumber};
 
@@ -130,6 +131,9 @@ pub(crate) fn stream(wire: v1::StreamDescription) -> StreamDescription {
         only_producer: present(wire.only_producer),
         local_retention: wire.local_retention_ms.map(Duration::from_millis),
         deletion_protection: wire.deletion_protection,
+        compressed: wire.compressed,
+        takes_metadata: wire.takes_metadata,
+        even_distribution: wire.even_distribution,
     }
 }
 
@@ -335,7 +339,35 @@ pub(crate) fn record(wire: v1::Record) -> Result<Record, Unreadable> {
         place: None,
         partition_key: wire.partition_key,
         data: wire.data,
+        metadata: wire.metadata.map_or(Ok(Metadata::default()), |metadata| self::metadata(&metadata))?,
     })
+}
+
+fn metadata(wire: &v1::RecordMetadata) -> Result<Metadata, Unreadable> {
+    let headers = wire.headers.iter();
+    let mut builder = headers.fold(Metadata::builder(), |builder, header| builder.header(&header.name, &header.value));
+    if let Some(time_ms) = wire.producer_time_ms {
+        builder = builder.producer_time_ms(time_ms);
+    }
+    if wire.no_key {
+        builder = builder.no_key();
+    }
+    if wire.no_data {
+        builder = builder.no_data();
+    }
+    builder.build().map_err(Unreadable::because)
+}
+
+/// `None` if the metadata says nothing.
+pub(crate) fn to_metadata(metadata: MetadataRef<'_>) -> Option<Box<v1::RecordMetadata>> {
+    let header = |(name, value): (&str, &[u8])| v1::Header { name: name.to_owned(), value: value.to_vec().into() };
+    let message = || v1::RecordMetadata {
+        headers: metadata.headers().map(header).collect(),
+        producer_time_ms: metadata.producer_time_ms(),
+        no_key: metadata.has_no_key(),
+        no_data: metadata.has_no_data(),
+    };
+    (!metadata.is_empty()).then(|| Box::new(message()))
 }
 
 /// The sequence number of the first of `count` consecutive records.

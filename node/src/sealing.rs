@@ -4,6 +4,7 @@
 //!  cluster key (a file) ─▶ a stream's key (in the catalog, sealed) ─▶ Cipher (in memory) ─▶ records (in the log, sealed)
 //!
 //!  sealed record   key number u32 LE | nonce 12 bytes | sealed: key bytes u16 LE, partition key, data | tag 16 bytes
+//!                  if the highest bit of `key bytes` is set, metadata bytes u16 LE and the metadata precede the partition key
 //! ```
 //! The cipher is AES-256-GCM-SIV (RFC 8452): should a nonce ever come twice, that only shows whether two records are equal.
 //!
@@ -22,16 +23,18 @@ use braid_env::random;
 use braid_probe::{Mark, reachable};
 use braid_stream::catalog::{ClusterKeyName, EncryptedSecret, ResourceUid, StreamKey};
 use braid_stream::ids::{ShardId, StreamId};
+use braid_stream::metadata::Metadata;
 use braid_stream::name::PartitionKey;
 use braid_stream::record::Record;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::access::ClusterKeys;
 
 const NUMBER_BYTES: usize = 4;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
-const LENGTH_BYTES: usize = 2;
+/// In the length of a sealed record's key.
+const HAS_METADATA: u16 = 1 << 15;
 
 /// The keys of encrypted streams that this node has opened. Cheap to clone.
 #[derive(Clone)]
@@ -200,20 +203,26 @@ impl Cipher {
     /// Seals a record of `shard`.
     pub fn seal(&self, shard: ShardId, record: &Record) -> Bytes {
         let key = record.partition_key.as_bytes();
-        let length = u16::try_from(key.len()).expect("a partition key has at most 1,024 bytes").to_le_bytes();
+        let length = u16::try_from(key.len()).expect("a partition key has at most 1,024 bytes");
         let start = self.number.to_le_bytes().to_vec();
-        seal(&self.cipher, &of_shard(shard), start, &[&length, key, &record.data]).into()
+        let metadata = record.metadata.as_bytes();
+        if metadata.is_empty() {
+            return seal(&self.cipher, &of_shard(shard), start, &[&length.to_le_bytes(), key, &record.data]).into();
+        }
+        let metadata_length = u16::try_from(metadata.len()).expect("metadata is within its limit");
+        let lengths = [length | HAS_METADATA, metadata_length].map(u16::to_le_bytes);
+        seal(&self.cipher, &of_shard(shard), start, &[lengths.as_flattened(), metadata, key, &record.data]).into()
     }
 
     fn open(&self, shard: ShardId, sealed: &[u8]) -> Option<Record> {
-        let opened = Bytes::from(open(&self.cipher, &of_shard(shard), sealed)?);
-        let length = u16::from_le_bytes(*opened.first_chunk::<LENGTH_BYTES>()?);
-        let data = LENGTH_BYTES + usize::from(length);
-        if data > opened.len() {
-            return None;
-        }
-        let partition_key = PartitionKey::new(opened.slice(LENGTH_BYTES..data)).ok()?;
-        Some(Record { partition_key, explicit_hash: None, data: opened.slice(data..) })
+        let mut rest = Bytes::from(open(&self.cipher, &of_shard(shard), sealed)?);
+        let take =
+            |rest: &mut Bytes, bytes: u16| (usize::from(bytes) <= rest.len()).then(|| rest.split_to(bytes.into()));
+        let length = rest.try_get_u16_le().ok()?;
+        let metadata_length = if length & HAS_METADATA == 0 { 0 } else { rest.try_get_u16_le().ok()? };
+        let metadata = Metadata::parse(take(&mut rest, metadata_length)?).ok()?;
+        let partition_key = PartitionKey::new(take(&mut rest, length & !HAS_METADATA)?).ok()?;
+        Some(Record { partition_key, explicit_hash: None, data: rest, metadata })
     }
 }
 
@@ -277,7 +286,7 @@ mod tests {
     const SHARD: ShardId = ShardId { stream: StreamId(7), index: 1 };
 
     fn record(data: &'static [u8]) -> Record {
-        Record { partition_key: PartitionKey::parse("käse").unwrap(), explicit_hash: None, data: data.into() }
+        Record::new(PartitionKey::parse("käse").unwrap(), data)
     }
 
     /// A stream's key as the catalog has it, and the node's cluster keys.

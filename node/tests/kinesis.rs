@@ -23,6 +23,7 @@ const SCENARIOS: &[&str] = &[
     "life_of_a_stream",
     "records",
     "numbered_records",
+    "distribution",
     "iterators",
     "reshard",
     "scale",

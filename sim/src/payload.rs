@@ -14,6 +14,9 @@ const MAGIC: u32 = 0x4252_5349;
 const HEADER: usize = 32;
 const CRC_END: usize = 8;
 
+/// In every fourth stretch of this many values, the fill shrinks to half. So logs have compressed slices between plain ones.
+const STRETCH: u64 = 64;
+
 /// The minimum size of a record's data, in bytes.
 pub const BYTES_MIN: usize = HEADER;
 
@@ -41,11 +44,12 @@ impl Payload {
         data.put_u32_le(self.client);
         data.put_u64_le(self.value);
         data.put_u64_le(self.n);
+        let mask = if (self.value / STRETCH).is_multiple_of(4) { 0x0f0f_0f0f_0f0f_0f0f } else { u64::MAX };
         let mut word = self.value;
         while data.len() < length {
             // An odd constant, so that words differ within a record and between records.
             word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            data.put_u64_le(word);
+            data.put_u64_le(word & mask);
         }
         data.truncate(length);
         let crc = crc32fast::hash(&data[CRC_END..]);

@@ -23,6 +23,7 @@ STORED_BY = {
     "level 18": "access role set guests",
     "level 19": "source create store",
     "level 20": "alert create hot",
+    "level 21": "stream update events --compression off",
     "admin/backup/src/store.rs 3": "backup create backup",
     "core/log/src/checkpoint.rs 1": "put bulk",
     "core/log/src/frame.rs 1": "put clicks",

@@ -88,6 +88,7 @@ stream delete deleted
 13 reference set sites sites.csv
 13 dashboard import house dashboard.json
 20 dashboard import sized sized.json
+21 stream update events --compression off
 14 source create shop --from postgres://braid@db.invalid/shop --table public.orders --stream orders --paused \
     --password-file secret --publication braid --no-snapshot --warn-wal 2GiB
 14 delivery create iceberg --stream events --paused --to s3://lake/iceberg --format iceberg --keep-snapshots 2h \

@@ -114,7 +114,7 @@ impl Details {
                 ),
             ),
             ("largest record", bytes_text(limits.record_bytes_max)),
-            ("on disk", if self.stream.encrypted { "encrypted" } else { "as it is" }.into()),
+            ("on disk", on_disk_text(&self.stream).into()),
             ("tags", tags_text(&self.stream)),
             ("created", time::utc(unix_ms(self.stream.created))),
         ];
@@ -195,6 +195,16 @@ fn mode_text(stream: &StreamDescription) -> String {
     format!("{}, {shards}{scaled}", stream.mode)
 }
 
+fn on_disk_text(stream: &StreamDescription) -> &'static str {
+    if stream.encrypted {
+        "encrypted"
+    } else if stream.compressed {
+        "compressed"
+    } else {
+        "as it is"
+    }
+}
+
 fn tags_text(stream: &StreamDescription) -> String {
     let tags: Vec<String> = stream.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
     if tags.is_empty() { "none".to_string() } else { tags.join(", ") }
@@ -234,6 +244,7 @@ fn to_json(stream: &StreamDescription) -> Value {
         "scaling_steps": scaling.map_or(0, |scaling| scaling.steps),
         "scaling_steps_left": scaling.map_or(0, |scaling| scaling.steps_left),
         "encrypted": stream.encrypted,
+        "compressed": stream.compressed,
         "deletion_protection": stream.deletion_protection,
         "only_producer": stream.only_producer,
         "autoscale": stream.autoscale.map(|bounds| json!({ "min_shards": bounds.min, "max_shards": bounds.max })),

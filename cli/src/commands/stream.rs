@@ -130,6 +130,9 @@ pub struct CreateArgs {
     /// Refuse to delete the stream: on or off [default: off]
     #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
     deletion_protection: Option<String>,
+    /// Compress records with zstd: on or off [default: on]
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    compression: Option<String>,
     /// A tag; repeat it for several
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
@@ -162,6 +165,9 @@ pub struct UpdateArgs {
     /// Encrypt new records on disk, with a new key each time: on or off
     #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
     encrypt: Option<String>,
+    /// Compress new records with zstd: on or off. Encrypted streams are never compressed
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    compression: Option<String>,
     /// Take records of this producer only (`--producer` of `braid put`), and refuse everybody else's
     #[arg(long, value_name = "NAME", conflicts_with = "any_producer")]
     only_producer: Option<String>,
@@ -313,10 +319,24 @@ async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<(),
         };
         client.set_deletion_protection(name, true).await.map_err(unprotected)?;
     }
+    if let Some(switch) = args.compression {
+        let unchanged = |error| Failure::from(error).and(&Failure::failed(format!("Stream {name} exists.")));
+        set_compression(client, name, &switch).await.map_err(unchanged)?;
+    }
     if let Some(Autoscale(bounds @ Some(_))) = args.autoscale {
         client.set_autoscale(name, bounds).await?;
     }
     describe::show(&client.describe_stream(name).await?, format)
+}
+
+/// Below feature level 21 nothing is compressed, and the cluster would refuse even "off".
+async fn set_compression(client: &Client, name: &str, switch: &str) -> Result<(), braid_client::Error> {
+    let now = client.describe_stream(name).await?;
+    let is_on = switch == "on";
+    if is_on || now.takes_metadata {
+        client.set_compression(name, is_on).await?;
+    }
+    Ok(())
 }
 
 /// A stream in on-demand mode has at least this number of shards.
@@ -330,6 +350,7 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
         limits,
         autoscale,
         encrypt,
+        compression,
         only_producer,
         any_producer,
         deletion_protection,
@@ -350,6 +371,7 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
         client.patch_stream(&name, settings).await?;
     } else if autoscale.is_none()
         && encrypt.is_none()
+        && compression.is_none()
         && only_producer.is_none()
         && !any_producer
         && deletion_protection.is_none()
@@ -365,6 +387,9 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
     }
     if let Some(switch) = encrypt {
         client.encrypt_stream(&name, switch == "on").await?;
+    }
+    if let Some(switch) = compression {
+        set_compression(client, &name, &switch).await?;
     }
     if only_producer.is_some() || any_producer {
         client.set_only_producer(&name, only_producer.as_deref()).await?;

@@ -55,6 +55,12 @@ pub struct StreamDescription {
     pub local_retention: Option<Duration>,
     /// Whether it is protected from deletion.
     pub deletion_protection: bool,
+    /// Whether its new records are compressed.
+    pub compressed: bool,
+    /// Whether its records may have [`Metadata`](crate::Metadata). That needs feature level 21.
+    pub takes_metadata: bool,
+    /// Whether it spreads the records of the Kinesis API evenly over its shards, whatever their keys are.
+    pub even_distribution: bool,
 }
 
 /// Who sets the number of a stream's shards.
@@ -549,6 +555,17 @@ impl Client {
     pub async fn set_only_producer(&self, stream: &str, producer: Option<&str>) -> Result<StreamDescription, Error> {
         let change = v1::OnlyProducerChange { producer: producer.map(str::to_owned) };
         self.change(stream, Change::OnlyProducer(change), |found| found.only_producer.as_deref() == producer).await
+    }
+
+    /// Turns the compression of a stream's new records on or off. Stored records stay as they are. Running producers go on
+    /// sending as they did.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// Refused: no such stream, it is encrypted, or the cluster's feature level is below 21. Unknown: call it again.
+    pub async fn set_compression(&self, stream: &str, on: bool) -> Result<StreamDescription, Error> {
+        self.change(stream, Change::Compression(on), |found| found.compressed == on).await
     }
 
     /// Changes an attribute of a stream. Returns once all shards know.

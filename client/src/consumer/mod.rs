@@ -34,6 +34,7 @@ use std::time::{Duration, SystemTime};
 
 use braid_env::time::Instant;
 use braid_env::{random, task, time};
+use braid_stream::metadata::Metadata;
 use braid_stream::{GroupId, SequenceNumber, limits};
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream};
@@ -236,6 +237,8 @@ pub struct Record {
     pub partition_key: String,
     /// The bytes that the producer sent.
     pub data: Bytes,
+    /// Its headers and its producer's time.
+    pub metadata: Metadata,
 }
 
 /// Consecutive records of one shard.
@@ -452,6 +455,7 @@ impl Record {
             place: Some(place),
             partition_key: part.partition_key,
             data: part.data,
+            metadata: self.metadata.clone(),
             ..self
         };
         numbered.map(record).collect()

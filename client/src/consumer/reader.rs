@@ -165,6 +165,8 @@ impl Reader {
             consumer: self.options.fan_out_consumer.clone().unwrap_or_default(),
             reader: self.options.name.clone(),
             accept_encoded: true,
+            accept_metadata: true,
+            accept_compressed: true,
         };
         self.iterator = None; // the subscription overtakes it
         let address = self.client.caller.nodes().address_for(self.group, Instant::now());

@@ -32,6 +32,9 @@ impl GroupConsumer {
     /// `make` must return the same for the same record, so it can't use a clock or counters: after a failure, it is called again.
     /// Programs that keep state, such as sums, number their results themselves, as `client/examples/exactly_once.rs` does.
     ///
+    /// A result has only the headers and the producer's time that `make` gives it. The example passes on those of its input. If no
+    /// result of a batch has any although its input has, the member logs one warning.
+    ///
     /// Results that are stored are not stored again, nor are those that an operator has passed over: after a reset to an earlier place,
     /// only a group with another name makes them anew. The cluster remembers that until nobody has transformed for a day and for the
     /// output's retention.
@@ -41,8 +44,8 @@ impl GroupConsumer {
     /// # async fn run(client: Client) -> Result<(), braid_client::Error> {
     /// let (orders, invoices) = (client.stream("orders"), client.stream("invoices"));
     /// let mut billing = orders.group("billing", GroupOptions::default()).await?;
-    /// let invoice = |order: &Record| format!("invoice for {:?}", order.data);
-    /// match billing.transform(&invoices, |order| Some(PutRecord::new(&order.partition_key, invoice(order)))).await? {}
+    /// let invoice = |order: &Record| PutRecord::new(&order.partition_key, format!("invoice for {:?}", order.data));
+    /// match billing.transform(&invoices, |order| Some(invoice(order).with_metadata(order.metadata.clone()))).await? {}
     /// # }
     /// ```
     ///
@@ -66,6 +69,7 @@ impl GroupConsumer {
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
         let mut producers: BTreeMap<ShardId, OfReading> = BTreeMap::new();
+        let mut has_warned = false;
         loop {
             let batch = self.next().await?;
             if batch.missed > 0 {
@@ -79,6 +83,12 @@ impl GroupConsumer {
                 self.finish(unfinished);
                 continue;
             };
+            if !has_warned && drops_metadata(&batch.records, &results) {
+                has_warned = true;
+                tracing::warn!(
+                    "the results lack their input's headers or producer's time: see PutRecord::with_metadata"
+                );
+            }
             let name = self.producer_name(first.sequence_number)?;
             let mut attempt = 0;
             loop {
@@ -158,6 +168,11 @@ where
     Ok(results)
 }
 
+fn drops_metadata(records: &[Record], results: &[Made]) -> bool {
+    let has_metadata = records.iter().any(|record| !record.metadata.is_empty());
+    has_metadata && results.iter().all(|(_, result)| result.metadata().is_empty())
+}
+
 /// Stores what is not stored yet.
 async fn store(producer: &Producer, results: &[Made]) -> Result<(), Error> {
     let (mut puts, mut failed) = (Vec::new(), None);
@@ -210,6 +225,7 @@ mod tests {
             place: None,
             partition_key: "k".into(),
             data: Bytes::from(results),
+            metadata: Default::default(),
         };
         let mut make = |record: &Record| {
             let results: Vec<PutRecord> = record.data.iter().map(|byte| PutRecord::new("k", vec![*byte])).collect();

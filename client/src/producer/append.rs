@@ -48,6 +48,10 @@ impl Client {
         records: Vec<PutRecord>,
         after: Option<SequenceNumber>,
     ) -> Result<Vec<Ack>, Error> {
+        if records.iter().any(|record| !record.metadata().is_empty()) {
+            let takes_metadata = self.describe_stream(stream).await?.takes_metadata;
+            records.iter().try_for_each(|record| record.check_metadata(takes_metadata))?;
+        }
         let request = v1::PutRecordsRequest {
             stream_name: stream.to_owned(),
             records: records.iter().map(PutRecord::entry).collect(),

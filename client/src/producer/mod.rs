@@ -39,6 +39,7 @@ use braid_stream::name::PartitionKey;
 use braid_stream::{HashKey, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
+use crate::admin::streams::StreamDescription;
 use crate::aggregate::OVERHEAD_BYTES;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
@@ -230,6 +231,7 @@ pub struct Producer {
     budget: Arc<Semaphore>,
     budget_bytes: usize,
     record_bytes_max: usize,
+    takes_metadata: bool,
 }
 
 impl Client {
@@ -247,7 +249,7 @@ impl Client {
 impl Producer {
     async fn open(client: Client, stream: &str, options: ProducerOptions) -> Result<Producer, Error> {
         let opening = client.bounded();
-        let limits = opening.describe_stream(stream).await?.limits;
+        let StreamDescription { limits, compressed, takes_metadata, .. } = opening.describe_stream(stream).await?;
         let record_bytes_max = limits.record_bytes_max as usize;
         let shards = opening.list_shards(stream).await?;
         let routes = Routes::of(&shards)
@@ -280,11 +282,26 @@ impl Producer {
         let orders = Orders { inbox: received, stop_at: stop };
         let gates = Arc::new(Gates::new(routes.clone(), limits, options.delivery_timeout));
         let queues = Queues::new(rules, routes);
-        let packing = Packing { aggregate, numbering: numbering.clone() };
+        let packing = Packing { aggregate, numbering: numbering.clone(), is_compressed: compressed };
         let worker = Worker::new(client, stream, queues, Arc::clone(&gates), packing, orders, counted);
         drop(task::spawn(worker.run()));
         let (inbox, budget) = (Arc::new(inbox), Arc::new(Semaphore::new(budget_bytes)));
-        Ok(Producer { inbox, stop_at, summary, gates, numbering, budget, budget_bytes, record_bytes_max })
+        Ok(Producer {
+            inbox,
+            stop_at,
+            summary,
+            gates,
+            numbering,
+            budget,
+            budget_bytes,
+            record_bytes_max,
+            takes_metadata,
+        })
+    }
+
+    /// Whether its records may have [metadata](PutRecord::with_metadata): the cluster was at feature level 21 when it was opened.
+    pub fn takes_metadata(&self) -> bool {
+        self.takes_metadata
     }
 
     /// Whether an earlier run of this producer has stored this record's [`number`](PutRecord::number), or a higher one, for its
@@ -347,7 +364,7 @@ impl Producer {
         }
         let place = self.gates.enter(record.hash(), bytes).await;
         let share = self.share_of_budget(cost(record)).await;
-        Ok(Permit { inbox: &self.inbox, hash: record.hash(), bytes, place, share })
+        Ok(Permit { inbox: &self.inbox, hash: record.hash(), bytes, place, share, takes_metadata: self.takes_metadata })
     }
 
     /// Waits for this much of the memory limit, or for all of it.
@@ -366,6 +383,7 @@ impl Producer {
             let message = "a record has a number only with ProducerOptions::exactly_once";
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
+        record.check_metadata(self.takes_metadata)?;
         let bytes = record.size();
         if bytes > self.record_bytes_max {
             let message = format!("a record of {bytes} bytes exceeds the stream's {}", self.record_bytes_max);
@@ -442,6 +460,7 @@ pub struct Permit<'a> {
     bytes: usize,
     place: Place,
     share: OwnedSemaphorePermit,
+    takes_metadata: bool,
 }
 
 impl Permit<'_> {
@@ -478,7 +497,7 @@ impl Permit<'_> {
         if record.hash() != self.hash || record.size() > self.bytes || PartitionKey::check_text(&record.key).is_err() {
             return Err(Error::new(ErrorKind::InvalidArgument, "the room was reserved for another record"));
         }
-        Ok(())
+        record.check_metadata(self.takes_metadata)
     }
 }
 

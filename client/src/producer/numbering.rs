@@ -245,7 +245,11 @@ mod tests {
             error_code: reason.into(),
             ..Default::default()
         };
-        Ok(slices::from_put_records(v1::PutRecordsResponse { records: vec![result], failed_record_count: 1 }))
+        Ok(slices::from_put_records(v1::PutRecordsResponse {
+            records: vec![result],
+            failed_record_count: 1,
+            compressed: None,
+        }))
     }
 
     async fn numbering() -> Numbering {

@@ -41,12 +41,12 @@ pub(super) fn packs<T>(batch: &Batch<T>, bytes_max: Option<usize>) -> Vec<Pack<'
     packs
 }
 
-/// How many of the first records fit into one aggregate; at least one.
+/// How many of the first records fit into one aggregate; at least one. The format has no room for a record's metadata.
 fn together<T>(records: &[Pending<T>], bytes_max: usize) -> usize {
     let mut bytes = OVERHEAD_BYTES;
     let fits = |record: &&Pending<T>| {
         bytes += record.size() as usize + OVERHEAD_BYTES;
-        bytes <= bytes_max && !record.alone
+        bytes <= bytes_max && !record.alone && record.record.metadata().is_empty()
     };
     records.iter().take_while(fits).count().max(1)
 }

@@ -158,7 +158,9 @@ impl Followers {
         reachable!(Mark::ProducerSplitsRun);
         let records = EncodedRecords::parse(self.encoded.into()).expect("checked when they were put");
         let records = records.iter().map(|view| {
-            PutRecord::new(view.partition_key, Bytes::copy_from_slice(view.data)).explicit_hash_key(view.explicit_hash)
+            PutRecord::new(view.partition_key, Bytes::copy_from_slice(view.data))
+                .explicit_hash_key(view.explicit_hash)
+                .with_metadata(view.metadata.to_metadata())
         });
         records.collect()
     }

@@ -8,13 +8,16 @@ use std::sync::OnceLock;
 
 use braid_proto::v1;
 use braid_stream::md5_lanes::Hashes;
+use braid_stream::metadata::{Metadata, MetadataRef};
 use braid_stream::producer::Bookmark;
 use braid_stream::slice::RecordView;
 use braid_stream::{HashKey, SequenceNumber};
 use bytes::Bytes;
 
 use crate::admin::shards::ShardId;
-use crate::error::Error;
+use crate::caller::Reason;
+use crate::error::{Error, ErrorKind};
+use crate::wire;
 
 /// A record to put. Cheap to clone: clones share the data.
 ///
@@ -34,6 +37,8 @@ pub struct PutRecord {
     pub(super) number: Option<u64>,
     /// Set by an import. Boxed, because most records have none.
     pub(super) bookmark: Option<Box<Bookmark>>,
+    /// Never empty. Boxed for the same reason.
+    metadata: Option<Box<Metadata>>,
 }
 
 /// The partition key's hash. It is computed late, because many keys together take a fraction of the time. It follows from the key,
@@ -57,7 +62,7 @@ impl PutRecord {
     /// A record of 0 or more bytes. Records with the same partition key, of 1 to 256 characters, stay in order.
     pub fn new(partition_key: impl Into<String>, data: impl Into<Bytes>) -> PutRecord {
         let (key, key_hash) = (partition_key.into(), LazyHash::default());
-        PutRecord { key, data: data.into(), explicit: None, key_hash, number: None, bookmark: None }
+        PutRecord { key, data: data.into(), explicit: None, key_hash, number: None, bookmark: None, metadata: None }
     }
 
     /// Sets the record's number, at least 1, for a producer with [`exactly_once`](crate::ProducerOptions::exactly_once): its
@@ -77,6 +82,39 @@ impl PutRecord {
         self
     }
 
+    /// Sets its headers and its producer's time. They count towards its size, and need a stream that
+    /// [takes them](crate::StreamDescription::takes_metadata).
+    ///
+    /// ```
+    /// use braid_client::{Metadata, PutRecord};
+    ///
+    /// let metadata = Metadata::builder().header("content-type", "text/plain").producer_time_ms(1_700_000_000_000).build()?;
+    /// let record = PutRecord::new("user-7", "hello").with_metadata(metadata);
+    /// assert_eq!(record.metadata().header("content-type"), Some(&b"text/plain"[..]));
+    /// # Ok::<(), braid_client::MetadataError>(())
+    /// ```
+    pub fn with_metadata(mut self, metadata: Metadata) -> PutRecord {
+        self.metadata = (!metadata.is_empty()).then(|| Box::new(metadata));
+        self
+    }
+
+    /// Its headers and its producer's time.
+    #[inline]
+    pub fn metadata(&self) -> MetadataRef<'_> {
+        self.metadata.as_deref().map(Metadata::view).unwrap_or_default()
+    }
+
+    /// Fails if the record has metadata that can't be stored. A node before version 0.3.0 would drop it, and acknowledge the record.
+    pub(super) fn check_metadata(&self, takes_metadata: bool) -> Result<(), Error> {
+        let Some(metadata) = &self.metadata else { return Ok(()) };
+        if !takes_metadata {
+            let message = "headers and the producer's time need feature level 21: upgrade all nodes, run \
+                           `braid cluster upgrade --finalize`, and start the producer again";
+            return Err(Error::refused(Reason::Unsupported, message.to_owned()));
+        }
+        metadata.check_data(&self.data).map_err(|why| Error::new(ErrorKind::InvalidArgument, why.to_string()))
+    }
+
     /// Its partition key.
     pub fn partition_key(&self) -> &str {
         &self.key
@@ -93,13 +131,19 @@ impl PutRecord {
             data: self.data.clone(),
             partition_key: self.key.clone(),
             explicit_hash_key: self.explicit.map_or_else(String::new, |it| it.to_string()),
+            metadata: wire::to_metadata(self.metadata()),
             ..Default::default()
         }
     }
 
     /// The record for a slice.
     pub(super) fn view(&self) -> RecordView<'_> {
-        RecordView { partition_key: &self.key, explicit_hash: self.explicit, data: &self.data }
+        RecordView {
+            partition_key: &self.key,
+            explicit_hash: self.explicit,
+            data: &self.data,
+            metadata: self.metadata(),
+        }
     }
 
     /// Decides its shard.
@@ -126,9 +170,9 @@ impl PutRecord {
         }
     }
 
-    /// The bytes that count towards limits: partition key and data.
+    /// The bytes that count towards limits: partition key, data and metadata.
     pub(super) fn size(&self) -> usize {
-        self.key.len() + self.data.len()
+        self.key.len() + self.data.len() + self.metadata().as_bytes().len()
     }
 }
 

@@ -56,6 +56,8 @@ pub(super) struct Packing {
     pub aggregate: Option<usize>,
     /// Set if the records are numbered.
     pub numbering: Option<Arc<Numbering>>,
+    /// Whether the stream was compressed when the producer was opened.
+    pub is_compressed: bool,
 }
 
 /// Where the outcome of a record or a run goes.
@@ -342,13 +344,23 @@ impl Worker {
                 break;
             }
             let (client, group, numbering) = (self.client.clone(), batch.group, self.packing.numbering.clone());
+            // In the call's own task, so that several cores compress.
+            let is_compressed = self.packing.is_compressed;
+            let finish = move |mut request| {
+                if is_compressed {
+                    slices::compress(&mut request);
+                }
+                request
+            };
             let sending = if let Some(numbering) = numbering {
                 let request = slices::numbered_request(&self.stream, batch, || numbering.next());
                 let oldest = batch.records.iter().map(|record| record.put_at).min().unwrap_or(now);
-                task::spawn(async move { Answer::Slices(numbering.send(group, request, oldest + patience).await) })
+                task::spawn(
+                    async move { Answer::Slices(numbering.send(group, finish(request), oldest + patience).await) },
+                )
             } else if is_encoded {
                 let request = slices::request(&self.stream, batch);
-                task::spawn(async move { Answer::Slices(calls::append_slices(&client, group, request).await) })
+                task::spawn(async move { Answer::Slices(calls::append_slices(&client, group, finish(request)).await) })
             } else {
                 let request = request_of(&self.stream, batch, self.packing.aggregate);
                 task::spawn(async move { Answer::Records(calls::put_records(&client, group, request).await) })

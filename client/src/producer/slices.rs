@@ -5,8 +5,8 @@
 use std::iter;
 
 use braid_proto::v1;
-use braid_stream::SequenceNumber;
 use braid_stream::slice::EncodedRecords;
+use braid_stream::{SequenceNumber, compression};
 use bytes::{Bytes, BytesMut};
 
 use super::pending::Pending;
@@ -22,7 +22,7 @@ pub(super) fn request<T>(stream: &str, batch: &Batch<T>) -> v1::AppendSlicesRequ
     let mut buffer = BytesMut::with_capacity(batch.records.iter().map(Pending::encoded_len).sum());
     let slices = batch.by_shard().map(|(shard, records)| {
         records.iter().for_each(|pending| pending.encode(&mut buffer));
-        v1::Slice { shard_index: shard.0, records: buffer.split().freeze() }
+        v1::Slice { shard_index: shard.0, records: buffer.split().freeze(), plain_bytes: 0 }
     });
     v1::AppendSlicesRequest { stream_name: stream.to_owned(), slices: slices.collect(), ..Default::default() }
 }
@@ -41,13 +41,26 @@ pub(super) fn numbered_request<T>(stream: &str, batch: &Batch<T>, next: impl Fn(
     }
 }
 
+/// Compresses the slices for which that pays.
+pub(super) fn compress(request: &mut v1::AppendSlicesRequest) {
+    for slice in &mut request.slices {
+        if let Some(frame) = compression::compress(&slice.records) {
+            slice.plain_bytes = slice.records.len() as u32;
+            slice.records = frame;
+        }
+    }
+}
+
 /// The call that does the same as a [`numbered_request`], for a node that does not know AppendSlices.
 pub(super) fn to_put_records(request: &v1::AppendSlicesRequest) -> v1::PutRecordsRequest {
     let mut records = Vec::with_capacity(request.numbers.len());
     for slice in &request.slices {
-        for record in EncodedRecords::parse(slice.records.clone()).expect("checked when they were put").iter() {
+        let encoded = EncodedRecords::parse_received(slice.records.clone(), slice.plain_bytes)
+            .expect("checked when they were put");
+        for record in encoded.iter() {
             records.push(v1::PutRecordsRequestEntry {
-                data: slice.records.slice_ref(record.data),
+                data: encoded.bytes().slice_ref(record.data),
+                metadata: wire::to_metadata(record.metadata),
                 partition_key: record.partition_key.to_owned(),
                 explicit_hash_key: record.explicit_hash.map(|hash| hash.to_string()).unwrap_or_default(),
                 number: request.numbers[records.len()],
@@ -165,7 +178,7 @@ mod tests {
         let slice = |record: &PutRecord| {
             let mut records = BytesMut::new();
             record.view().encode(&mut records);
-            v1::Slice { shard_index: 0, records: records.freeze() }
+            v1::Slice { shard_index: 0, records: records.freeze(), plain_bytes: 0 }
         };
         let request = v1::AppendSlicesRequest {
             stream_name: "s".into(),

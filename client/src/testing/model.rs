@@ -235,7 +235,7 @@ impl State {
             let stored = Stored { record, arrival_ms: wall_ms(), numbered, bookmark: entry.bookmark.clone() };
             results.push(store_once(self.stream_mut(&request.stream_name)?, index as usize, stored));
         }
-        Ok(v1::PutRecordsResponse { records: results, failed_record_count: 0 })
+        Ok(v1::PutRecordsResponse { records: results, failed_record_count: 0, compressed: None })
     }
 
     /// A new run of a producer. The fake does not lock out the earlier ones.
@@ -432,6 +432,7 @@ impl FakeShard {
             data: record.data().clone(),
             partition_key: record.partition_key().to_owned(),
             offset: Some(offset as u64),
+            metadata: None,
         }
     }
 

@@ -191,7 +191,11 @@ impl Braid for FakeNode {
                 let result =
                     v1::PutRecordsResultEntry { outcome, error_code: reason.into(), retryable, ..Default::default() };
                 let records = vec![result; request.records.len()];
-                Ok(Response::new(v1::PutRecordsResponse { failed_record_count: records.len() as u32, records }))
+                Ok(Response::new(v1::PutRecordsResponse {
+                    failed_record_count: records.len() as u32,
+                    records,
+                    compressed: None,
+                }))
             }
             Some(Fault::Throttle(key)) => self.append(&request, Some(&key)),
             Some(Fault::LoseAnswer) => {

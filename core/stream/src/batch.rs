@@ -8,7 +8,9 @@
 //!         flag 2: numbered by their producer                    | epoch u64 | first, last number u64 | first, last
 //!                                                                 hash key u128 | digest u32 | producer's name
 //!         flag 4, with flag 2: a bookmark of 32 bytes precedes the producer's name
-//! record  flags u8 | 0 u8 | key bytes u16 | data bytes u32 | explicit hash u128, if flag 1 | key | data
+//!         flag 8: compressed. In the records' place:            | their length u32 | one or more zstd frames
+//! record  flags u8 | 0 u8 | key bytes u16 | data bytes u32 | explicit hash u128, if flag 1
+//!         | metadata bytes u16 and metadata (`metadata.rs`), if flag 4 | key | data
 //!         flag 2: a sealed record. Its data are all of it, sealed, and it has neither key nor hash here.
 //! ```
 //! All numbers are little endian. A slice holds one shard's part of the batch. Its `pos` is the byte in the payload
@@ -23,15 +25,18 @@
 //!
 //! Not here: offsets and the final time, which `Group::apply` assigns; checksums, which are in the log's frame.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
 use braid_probe::{Bug, planted};
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::compression::{self, DecompressError};
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::limits::STREAM_NAME_CHARS_MAX;
+use crate::metadata::MetadataError;
 use crate::name::{PartitionKeyError, ProducerName};
 use crate::producer::{Bookmark, Epoch, Numbered};
 use crate::record::Stored;
@@ -47,6 +52,10 @@ const SLICE_HEADER: usize = 20;
 const SLICE_FLAG_NEXT: u8 = 1;
 const SLICE_FLAG_NUMBERED: u8 = 2;
 const SLICE_FLAG_BOOKMARK: u8 = 4;
+const SLICE_FLAG_COMPRESSED: u8 = 8;
+const PLAIN_LENGTH_BYTES: usize = 4;
+/// No zstd frame with content is shorter.
+const FRAME_BYTES_MIN: usize = 9;
 const NEXT_BYTES: usize = 8;
 /// Without the producer's name.
 const NUMBERED_BYTES: usize = 3 * 8 + 2 * HASH_BYTES + 4;
@@ -123,6 +132,7 @@ pub struct BatchBuilder {
     records: Vec<(ShardId, u32, Part)>,
     /// Encoded: flags and extension.
     terms: Vec<(u8, Vec<u8>)>,
+    compressed: BTreeSet<StreamId>,
     bytes: usize,
 }
 
@@ -144,7 +154,18 @@ pub struct Batch {
 impl BatchBuilder {
     /// `time_ms` is the leader's group time, in milliseconds since the Unix epoch.
     pub fn new(time_ms: u64) -> BatchBuilder {
-        BatchBuilder { time_ms, records: Vec::new(), terms: Vec::new(), bytes: BATCH_HEADER }
+        BatchBuilder {
+            time_ms,
+            records: Vec::new(),
+            terms: Vec::new(),
+            compressed: BTreeSet::new(),
+            bytes: BATCH_HEADER,
+        }
+    }
+
+    /// Compresses this stream's slices, where that pays.
+    pub fn compress(&mut self, stream: StreamId) {
+        self.compressed.insert(stream);
     }
 
     /// Makes room for this many more parts.
@@ -177,7 +198,7 @@ impl BatchBuilder {
         SLICE_HEADER + record.encoded_len()
     }
 
-    /// An upper bound of the payload's length. It is exact if every record belongs to a different shard.
+    /// An upper bound of the payload's length. It is exact if every record belongs to a different shard, and nothing is compressed.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -214,28 +235,75 @@ impl BatchBuilder {
         out.put_u32_le(slices as u32);
         out.put_u64_le(self.time_ms);
         let mut places = vec![Place { slice: 0, nth: 0 }; records.len()];
+        let mut saved = 0;
         for (slice, run) in runs().enumerate() {
-            let region: usize = run.iter().map(|&i| records[i as usize].2.encoded_len()).sum();
+            let parts = run.iter().map(|&i| &records[i as usize].2);
+            let plain: usize = parts.clone().map(Part::encoded_len).sum();
             let (shard, terms, _) = &records[run[0] as usize];
             let none = (0, Vec::new());
             let (flags, extension) = terms.checked_sub(1).map_or(&none, |nth| &self.terms[nth as usize]);
-            let count = run.iter().map(|&i| records[i as usize].2.count()).sum();
-            let numbers = [shard.stream.0, shard.index, count, region as u32].map(u32::to_le_bytes);
+            let count = parts.clone().map(Part::count).sum();
+            let numbers = [shard.stream.0, shard.index, count, plain as u32].map(u32::to_le_bytes);
+            let header = out.len();
             // Unlike `put_slice`, this is inlined.
             out.extend_from_slice(numbers.as_flattened());
             out.extend_from_slice(&[*flags, u8::try_from(extension.len()).expect("checked at compile time"), 0, 0]);
             out.extend_from_slice(extension);
+            let start = out.len();
+            if !self.compressed.contains(&shard.stream) {
+                parts.for_each(|part| part.encode(&mut out));
+            } else if encode_compressed(parts, plain, &mut out) {
+                let stored = out.len() - start;
+                out[header + 12..][..4].copy_from_slice(&(stored as u32).to_le_bytes());
+                out[header + 16] |= SLICE_FLAG_COMPRESSED;
+                saved += plain - stored;
+            }
             let mut nth = 0;
             for &i in run {
-                let part = &records[i as usize].2;
-                part.encode(&mut out);
                 places[i as usize] = Place { slice: slice as u32, nth };
-                nth += part.count();
+                nth += records[i as usize].2.count();
             }
         }
-        assert_eq!(out.len(), bytes, "the batch's length was foreseen");
-        Batch { payload: out.freeze(), places }
+        assert_eq!(out.len() + saved, bytes, "the batch's length was foreseen");
+        // The log counts an entry's length against its memory, so the entry must not keep a larger buffer.
+        let payload = if saved == 0 { out.freeze() } else { Bytes::copy_from_slice(&out) };
+        Batch { payload, places }
     }
+}
+
+/// Appends a slice's records, which have `plain` bytes. Returns whether it has compressed them. Frames that a client has made
+/// are kept as they are.
+fn encode_compressed<'a>(parts: impl Iterator<Item = &'a Part> + Clone, plain: usize, out: &mut BytesMut) -> bool {
+    let start = out.len();
+    let mut frames = Vec::new();
+    for part in parts.clone() {
+        match part.compressed() {
+            Some(frame) => {
+                if out.len() > start {
+                    frames.push(compression::frame(&out[start..]).into());
+                    out.truncate(start);
+                }
+                frames.push(frame.clone());
+            }
+            None => part.encode(out),
+        }
+    }
+    if frames.is_empty() && !compression::is_promising(&out[start..]) {
+        return false;
+    }
+    if out.len() > start {
+        frames.push(compression::frame(&out[start..]).into());
+    }
+    out.truncate(start);
+    let stored = PLAIN_LENGTH_BYTES + frames.iter().map(Bytes::len).sum::<usize>();
+    let pays = plain <= compression::PLAIN_BYTES_MAX && compression::saves_enough(plain, stored);
+    if pays {
+        out.put_u32_le(plain as u32);
+        frames.iter().for_each(|frame| out.put_slice(frame));
+    } else {
+        parts.for_each(|part| part.encode(out));
+    }
+    pays
 }
 
 fn slice_of((shard, terms, _): &(ShardId, u32, Part)) -> (ShardId, u32) {
@@ -261,6 +329,13 @@ impl Part {
         match self {
             Part::Record(_) => 1,
             Part::Encoded(records) => records.count(),
+        }
+    }
+
+    fn compressed(&self) -> Option<&Bytes> {
+        match self {
+            Part::Record(_) => None,
+            Part::Encoded(records) => records.compressed(),
         }
     }
 
@@ -302,7 +377,7 @@ pub struct Slice {
     pub pos: u32,
     /// Number of records in the slice; at least 1.
     pub count: u32,
-    /// Size of the encoded records: data, keys and a header of at least eight bytes per record.
+    /// Size of the records as they are stored: compressed, or with a header of at least eight bytes each.
     pub record_bytes: u32,
     flags: u8,
     extension: u8,
@@ -315,9 +390,27 @@ impl Slice {
     }
 
     /// Whether compaction has replaced its records with zeroes in `payload`. No record has a header of only zeroes: it has a key, or
-    /// is sealed.
+    /// is sealed. Compressed records start with their length.
     pub fn is_zeroed(&self, payload: &[u8]) -> bool {
         payload[self.records()].starts_with(&[0; RECORD_HEADER])
+    }
+
+    pub fn is_compressed(&self) -> bool {
+        self.flags & SLICE_FLAG_COMPRESSED != 0
+    }
+
+    /// Its records in `payload`. They share the buffer, unless they have to be decompressed.
+    pub fn read(&self, payload: &Bytes) -> Result<Records, BatchError> {
+        let mut region = payload.slice(self.records());
+        if !self.is_compressed() {
+            return Ok(Records::new(region, self.count, None));
+        }
+        let plain_bytes = u32_at(&region.split_to(PLAIN_LENGTH_BYTES), 0);
+        Ok(Records::new(compression::decompress(&region, plain_bytes as usize)?, self.count, Some(region)))
+    }
+
+    fn term_flags(&self) -> u8 {
+        self.flags & !SLICE_FLAG_COMPRESSED
     }
 
     fn start(&self) -> usize {
@@ -345,7 +438,7 @@ impl BatchView {
         let mut at = BATCH_HEADER;
         for _ in 0..slices {
             let slice = slice_at(&view.payload, at)?;
-            view.has_terms |= slice.flags != 0;
+            view.has_terms |= slice.term_flags() != 0;
             at = slice.end();
         }
         match at == view.payload.len() {
@@ -375,6 +468,11 @@ impl BatchView {
         self.has_terms && self.slices().any(|slice| slice.flags & SLICE_FLAG_BOOKMARK != 0)
     }
 
+    /// Whether any slice is compressed.
+    pub fn has_compressed(&self) -> bool {
+        self.slices().any(|slice| slice.is_compressed())
+    }
+
     /// Number of slices in the batch; at least 1.
     pub fn slice_count(&self) -> usize {
         self.slices as usize
@@ -400,7 +498,7 @@ impl BatchView {
     /// The terms of one of these slices, if it has any.
     pub fn terms(&self, slice: &Slice) -> Option<Terms> {
         let extension = &self.payload[slice.pos as usize + SLICE_HEADER..slice.start()];
-        (slice.flags != 0).then(|| Terms::decode(slice.flags, extension).expect("checked when decoded"))
+        (slice.term_flags() != 0).then(|| Terms::decode(slice.flags, extension).expect("checked when decoded"))
     }
 
     /// The slice whose header starts at byte `pos` of a log entry's payload. Validates only that slice and the batch
@@ -413,16 +511,14 @@ impl BatchView {
         }
     }
 
-    /// A slice and its records, from the slice's own bytes: those from its `pos` to the end of its [`Slice::records`].
-    pub fn of_slice(bytes: &Bytes) -> Result<(Slice, Records), BatchError> {
-        let slice = slice_at(bytes, 0)?;
-        Ok((slice, Records::new(bytes.slice(slice.records()), slice.count)))
+    /// A slice, from its own bytes: those from its `pos` to the end of its [`Slice::records`].
+    pub fn of_slice(bytes: &[u8]) -> Result<Slice, BatchError> {
+        slice_at(bytes, 0)
     }
 
-    /// The records of the slice at `pos`. They share the payload's buffer.
+    /// The records of the slice at `pos`.
     pub fn records_at(payload: &Bytes, pos: u32) -> Result<Records, BatchError> {
-        let slice = BatchView::slice_at(payload, pos)?;
-        Ok(Records::new(payload.slice(slice.records()), slice.count))
+        BatchView::slice_at(payload, pos)?.read(payload)
     }
 }
 
@@ -461,8 +557,9 @@ fn slice_at(payload: &[u8], at: usize) -> Result<Slice, BatchError> {
         return Err(BatchError::Truncated { at });
     };
     let bookmark = if flags & SLICE_FLAG_NUMBERED == 0 { 0 } else { SLICE_FLAG_BOOKMARK };
-    let known = flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | bookmark) == 0 && (flags == 0) == terms.is_empty();
-    if !known || flags != 0 && Terms::decode(flags, terms).is_none() {
+    let term_flags = flags & !SLICE_FLAG_COMPRESSED;
+    let known = term_flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | bookmark) == 0;
+    if !known || (term_flags == 0) != terms.is_empty() || term_flags != 0 && Terms::decode(flags, terms).is_none() {
         return Err(BatchError::UnknownFlags { at: at + 16 });
     }
     let slice = Slice {
@@ -478,7 +575,14 @@ fn slice_at(payload: &[u8], at: usize) -> Result<Slice, BatchError> {
     }
     // A record has a header and at least one byte of key. So a small slice cannot claim many records.
     let least = u64::from(slice.count) * (RECORD_HEADER as u64 + 1);
-    if slice.count == 0 || least > u64::from(slice.record_bytes) {
+    let has_room = if slice.is_compressed() {
+        // Not by the length in its records' place, which compaction may have zeroed.
+        slice.record_bytes as usize >= PLAIN_LENGTH_BYTES + FRAME_BYTES_MIN
+            && least <= compression::PLAIN_BYTES_MAX as u64
+    } else {
+        least <= u64::from(slice.record_bytes)
+    };
+    if slice.count == 0 || !has_room {
         return Err(BatchError::WrongCount { at, records: slice.count, bytes: slice.record_bytes });
     }
     Ok(slice)
@@ -516,4 +620,8 @@ pub enum BatchError {
     TrailingBytes { bytes: usize },
     #[error("record at byte {at}: {error}")]
     Key { at: usize, error: PartitionKeyError },
+    #[error("record at byte {at}: {error}")]
+    Metadata { at: usize, error: MetadataError },
+    #[error(transparent)]
+    Decompress(#[from] DecompressError),
 }

@@ -46,6 +46,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod write_modes;
 
 use std::collections::BTreeMap;
 
@@ -119,6 +120,7 @@ pub struct Catalog {
     quotas: Quotas,
     storage_quotas: StorageQuotas,
     only_producers: OnlyProducers,
+    write_modes: write_modes::WriteModes,
     safeguards: Safeguards,
     resources: Resources,
     packing: Packing,

@@ -341,6 +341,32 @@ pub enum AttributeChange {
     OnlyProducer {
         producer: Option<ProducerName>,
     },
+    /// Whether new records are compressed.
+    Compression {
+        is_on: bool,
+    },
+    /// Whether records are spread evenly over the shards, whatever their keys are.
+    Distribution {
+        is_even: bool,
+    },
+}
+
+impl AttributeChange {
+    /// The lowest feature level that has this change.
+    pub fn level(&self) -> Level {
+        match self {
+            AttributeChange::Compression { .. } | AttributeChange::Distribution { .. } => Level::ZONES,
+            AttributeChange::OnlyProducer { .. } => Level::ONLY_PRODUCERS,
+            AttributeChange::Tags { .. }
+            | AttributeChange::Policy { .. }
+            | AttributeChange::Encryption { .. }
+            | AttributeChange::ShardMetrics { .. }
+            | AttributeChange::Mode { .. }
+            | AttributeChange::WarmThroughput { .. }
+            | AttributeChange::Register { .. }
+            | AttributeChange::Deregister { .. } => Level::FIRST,
+        }
+    }
 }
 
 /// Consumers that were being created become ACTIVE; consumers that were being deleted are removed.
@@ -475,17 +501,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeSafeguards(
                 SafeguardChange::SetDeletionProtection { .. } | SafeguardChange::RecordBackup { .. },
             ) => Level::OPERATIONS,
-            CatalogCommand::ChangeAttributes(attributes) => match attributes.change {
-                AttributeChange::OnlyProducer { .. } => Level::ONLY_PRODUCERS,
-                AttributeChange::Tags { .. }
-                | AttributeChange::Policy { .. }
-                | AttributeChange::Encryption { .. }
-                | AttributeChange::ShardMetrics { .. }
-                | AttributeChange::Mode { .. }
-                | AttributeChange::WarmThroughput { .. }
-                | AttributeChange::Register { .. }
-                | AttributeChange::Deregister { .. } => Level::FIRST,
-            },
+            CatalogCommand::ChangeAttributes(attributes) => attributes.change.level(),
             CatalogCommand::Init(_)
             | CatalogCommand::PutNode(_)
             | CatalogCommand::CreateGroup(_)

@@ -47,6 +47,7 @@
 //! | 18 | a consumer group keeps where it began in a shard until its first commit there |
 //! | 19 | sources that track their tables, or reload one; deliveries that copy a database; Iceberg's OAuth settings |
 //! | 20 | alerts; signed webhooks; calendar windows; upserts by version; dashboards with units, thresholds and sizes |
+//! | 21 | compressed slices, by default in new streams; records with metadata; streams that distribute records evenly |
 
 use std::fmt;
 
@@ -99,8 +100,10 @@ impl Level {
     pub const COPIES: Level = Level(19);
     /// See the table above.
     pub const ALERTS: Level = Level(20);
+    /// See the table above.
+    pub const ZONES: Level = Level(21);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::ALERTS;
+    pub const NEWEST: Level = Level::ZONES;
 }
 
 impl Default for Level {

@@ -56,6 +56,12 @@ pub const ACCOUNT_SHARDS_MAX: i64 = 20_000;
 pub const ACCOUNT_ON_DEMAND_MAX: i64 = 50;
 
 pub const PARTITION_KEY_CHARS_MAX: usize = 256;
+
+/// Headers of one record. Readers search them one by one.
+pub const HEADERS_MAX: usize = 64;
+
+/// Bytes of one record's encoded metadata. That leaves room for W3C's trace context and its 8 KiB of baggage.
+pub const METADATA_BYTES_MAX: usize = 16 << 10;
 pub const STREAM_NAME_CHARS_MAX: usize = 128;
 /// The name that a reader gives itself. Leaders keep it for each of the reader's shards.
 pub const READER_CHARS_MAX: usize = 128;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::hash::HashKey;
 use crate::limits::{Limits, PUT_RECORDS_MAX};
+use crate::metadata::Metadata;
 use crate::name::PartitionKey;
 
 /// Cheap to clone: clones share the buffers of key and data.
@@ -18,12 +19,18 @@ pub struct Record {
     /// If set, it chooses the shard instead of the hash of the partition key.
     pub explicit_hash: Option<HashKey>,
     pub data: Bytes,
+    pub metadata: Metadata,
 }
 
 /// The first bytes of a record in which the Kinesis Producer Library has packed several, each with its own partition key.
 pub const AGGREGATE_MAGIC: [u8; 4] = [0xf3, 0x89, 0x9a, 0xc2];
 
 impl Record {
+    /// A record without an explicit hash key and without metadata.
+    pub fn new(partition_key: PartitionKey, data: impl Into<Bytes>) -> Record {
+        Record { partition_key, explicit_hash: None, data: data.into(), metadata: Metadata::default() }
+    }
+
     /// The hash key that chooses the record's shard.
     pub fn hash_key(&self) -> HashKey {
         match self.explicit_hash {
@@ -32,9 +39,9 @@ impl Record {
         }
     }
 
-    /// The size that counts towards limits: data plus partition key, in bytes.
+    /// The size that counts towards limits: data, partition key and metadata, in bytes.
     pub fn size(&self) -> u64 {
-        (self.data.len() + self.partition_key.as_bytes().len()) as u64
+        (self.data.len() + self.partition_key.as_bytes().len() + self.metadata.as_bytes().len()) as u64
     }
 
     pub fn check(&self, limits: &Limits) -> Result<(), RecordError> {

@@ -1,6 +1,6 @@
 //! One shard's records in the stored encoding (`batch.rs`), as they travel between clients and nodes.
 //!
-//! Invariant: [`EncodedRecords`] exist only if every length and key in them is valid, and no record is encrypted. `Group::apply`
+//! Invariant: [`EncodedRecords`] exist only if every length, key and metadata in them is valid, and no record is encrypted. `Group::apply`
 //! never looks at records, so this is the only check between a client's bytes and the log.
 //!
 //! Not here: limits on sizes, and whether the records belong to the shard.
@@ -10,9 +10,11 @@ use std::iter;
 use bytes::{BufMut, Bytes};
 
 use crate::batch::{BatchError, array_at, u32_at};
+use crate::compression;
 use crate::hash::HashKey;
 use crate::limits::PARTITION_KEY_CHARS_MAX;
 use crate::md5_lanes::Hashes;
+use crate::metadata::{self, Metadata, MetadataError, MetadataRef};
 use crate::name::PartitionKey;
 use crate::record::{Record, Stored};
 
@@ -20,6 +22,8 @@ pub(crate) const RECORD_HEADER: usize = 8;
 pub(crate) const HASH_BYTES: usize = 16;
 const RECORD_FLAG_HASH: u8 = 1;
 pub(crate) const RECORD_FLAG_SEALED: u8 = 2;
+const RECORD_FLAG_METADATA: u8 = 4;
+const METADATA_LENGTH_BYTES: usize = 2;
 
 const _: () = assert!(RECORD_HEADER == 1 + 1 + 2 + 4);
 
@@ -29,6 +33,7 @@ pub struct RecordView<'a> {
     pub partition_key: &'a str,
     pub explicit_hash: Option<HashKey>,
     pub data: &'a [u8],
+    pub metadata: MetadataRef<'a>,
 }
 
 impl RecordView<'_> {
@@ -37,15 +42,16 @@ impl RecordView<'_> {
         self.explicit_hash.unwrap_or_else(|| HashKey::of_partition_key(self.partition_key))
     }
 
-    /// The size that counts towards limits: data plus partition key, in bytes.
+    /// The size that counts towards limits: data, partition key and metadata, in bytes.
     pub fn size(&self) -> u64 {
-        (self.partition_key.len() + self.data.len()) as u64
+        (self.partition_key.len() + self.data.len() + self.metadata.as_bytes().len()) as u64
     }
 
     /// The number of bytes that [`RecordView::encode`] writes.
     #[inline]
     pub fn encoded_len(&self) -> usize {
-        RECORD_HEADER + self.explicit_hash.map_or(0, |_| HASH_BYTES) + self.size() as usize
+        let metadata_length = if self.metadata.is_empty() { 0 } else { METADATA_LENGTH_BYTES };
+        RECORD_HEADER + self.explicit_hash.map_or(0, |_| HASH_BYTES) + metadata_length + self.size() as usize
     }
 
     /// Panics if the key has 64 KiB or the data 4 GiB.
@@ -53,10 +59,16 @@ impl RecordView<'_> {
     pub fn encode(&self, out: &mut impl BufMut) {
         let key_bytes = u16::try_from(self.partition_key.len()).expect("a key has at most 1,024 bytes");
         let data_bytes = u32::try_from(self.data.len()).expect("a record is far below 4 GiB");
-        let flags = self.explicit_hash.map_or(0, |_| RECORD_FLAG_HASH);
+        let metadata = self.metadata.as_bytes();
+        let metadata_flag = if metadata.is_empty() { 0 } else { RECORD_FLAG_METADATA };
+        let flags = self.explicit_hash.map_or(0, |_| RECORD_FLAG_HASH) | metadata_flag;
         out.put_u64_le(u64::from(flags) | u64::from(key_bytes) << 16 | u64::from(data_bytes) << 32);
         if let Some(hash) = self.explicit_hash {
             out.put_u128_le(hash.0);
+        }
+        if !metadata.is_empty() {
+            out.put_u16_le(u16::try_from(metadata.len()).expect("metadata is within its limit"));
+            out.put_slice(metadata);
         }
         out.put_slice(self.partition_key.as_bytes());
         out.put_slice(self.data);
@@ -65,7 +77,12 @@ impl RecordView<'_> {
 
 impl Record {
     pub fn view(&self) -> RecordView<'_> {
-        RecordView { partition_key: self.partition_key.as_str(), explicit_hash: self.explicit_hash, data: &self.data }
+        RecordView {
+            partition_key: self.partition_key.as_str(),
+            explicit_hash: self.explicit_hash,
+            data: &self.data,
+            metadata: self.metadata.view(),
+        }
     }
 }
 
@@ -76,6 +93,10 @@ pub struct EncodedRecords {
     count: u32,
     size: u64,
     largest: u64,
+    /// The union of the records' flags.
+    flags: u8,
+    /// The same bytes as zstd frames, if they came like that.
+    compressed: Option<Bytes>,
 }
 
 impl EncodedRecords {
@@ -84,16 +105,49 @@ impl EncodedRecords {
         if u32::try_from(bytes.len()).is_err() {
             return Err(BatchError::TooLong { bytes: bytes.len() });
         }
-        let (mut at, mut count, mut size, mut largest) = (0, 0, 0, 0);
-        while count == 0 || at < bytes.len() {
+        let mut records = EncodedRecords::none();
+        let mut at = 0;
+        while records.count == 0 || at < bytes.len() {
             let record = Spans::checked(&bytes, at)?;
-            (at, count, size, largest) = (record.end, count + 1, size + record.size(), largest.max(record.size()));
+            records.add(&record);
+            at = record.end;
         }
-        Ok(EncodedRecords { bytes, count, size, largest })
+        Ok(EncodedRecords { bytes, ..records })
+    }
+
+    /// The same for records as a message carries them. If `plain_bytes` is not 0, they are compressed, and have that length
+    /// once decompressed.
+    pub fn parse_received(bytes: Bytes, plain_bytes: u32) -> Result<EncodedRecords, BatchError> {
+        if plain_bytes == 0 {
+            return EncodedRecords::parse(bytes);
+        }
+        let mut records = EncodedRecords::parse(compression::decompress(&bytes, plain_bytes as usize)?)?;
+        // Limits count plain bytes, so padded frames must not reach the log.
+        if compression::saves_enough(records.bytes.len(), bytes.len()) {
+            records.compressed = Some(bytes);
+        }
+        Ok(records)
+    }
+
+    fn none() -> EncodedRecords {
+        EncodedRecords { bytes: Bytes::new(), count: 0, size: 0, largest: 0, flags: 0, compressed: None }
+    }
+
+    #[inline]
+    fn add(&mut self, record: &Spans) {
+        self.count += 1;
+        self.size += record.size();
+        self.largest = self.largest.max(record.size());
+        self.flags |= record.flags;
     }
 
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
+    }
+
+    /// The same bytes as zstd frames, if they came like that.
+    pub fn compressed(&self) -> Option<&Bytes> {
+        self.compressed.as_ref()
     }
 
     /// The number of records; at least 1.
@@ -112,7 +166,11 @@ impl EncodedRecords {
     }
 
     pub fn has_explicit_hashes(&self) -> bool {
-        self.bytes.len() != self.count as usize * RECORD_HEADER + self.size as usize
+        self.flags & RECORD_FLAG_HASH != 0
+    }
+
+    pub fn has_metadata(&self) -> bool {
+        self.flags & RECORD_FLAG_METADATA != 0
     }
 
     #[inline]
@@ -122,6 +180,7 @@ impl EncodedRecords {
             partition_key: unsafe { std::str::from_utf8_unchecked(spans.key(&self.bytes)) },
             explicit_hash: spans.explicit_hash(&self.bytes),
             data: &self.bytes[spans.data..spans.end],
+            metadata: spans.metadata(&self.bytes),
         })
     }
 
@@ -159,6 +218,7 @@ impl EncodedRecords {
                 .expect("checked when parsed"),
             explicit_hash: record.explicit_hash,
             data: self.bytes.slice_ref(record.data),
+            metadata: record.metadata.shared_with(&self.bytes),
         })
     }
 }
@@ -169,11 +229,15 @@ pub struct Records {
     region: Bytes,
     at: usize,
     left: u32,
+    /// `region` as zstd frames, if the slice is compressed.
+    compressed: Option<Bytes>,
 }
 
 /// The positions of a record's parts, relative to the start of its slice's records.
 struct Spans {
     flags: u8,
+    start: usize,
+    metadata: usize,
     key: usize,
     data: usize,
     end: usize,
@@ -189,16 +253,26 @@ impl Spans {
         let [flags, zero] = array_at(region, at);
         let hash_bytes = usize::from(flags & RECORD_FLAG_HASH) * HASH_BYTES;
         let key_bytes = u16::from_le_bytes(array_at(region, at + 2)) as usize;
-        let known = flags <= RECORD_FLAG_HASH || flags == RECORD_FLAG_SEALED && key_bytes == 0;
+        let is_clear = flags & !(RECORD_FLAG_HASH | RECORD_FLAG_METADATA) == 0;
+        let known = is_clear || flags == RECORD_FLAG_SEALED && key_bytes == 0;
         if !known || zero != 0 {
             return Err(BatchError::UnknownFlags { at });
         }
         let data_bytes = u32_at(region, at + 4) as usize;
-        let key = at + RECORD_HEADER + hash_bytes;
+        let mut metadata = at + RECORD_HEADER + hash_bytes;
+        let mut key = metadata;
+        if flags & RECORD_FLAG_METADATA != 0 {
+            let length = region.get(metadata..).and_then(<[u8]>::first_chunk).ok_or(BatchError::Truncated { at })?;
+            metadata += METADATA_LENGTH_BYTES;
+            key = metadata + usize::from(u16::from_le_bytes(*length));
+        }
         let data = key + key_bytes;
         // With a 32-bit `usize`, a damaged length could overflow.
         let end = data.saturating_add(data_bytes);
-        if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
+        if end > region.len() {
+            return Err(BatchError::Truncated { at });
+        }
+        Ok(Spans { flags, start: at, metadata, key, data, end })
     }
 
     /// The same for a record that must be in clear text, with a valid key. [`EncodedRecords::iter`] relies on its being UTF-8.
@@ -212,7 +286,25 @@ impl Spans {
         if !((1..=PARTITION_KEY_CHARS_MAX).contains(&key.len()) && key.is_ascii()) {
             PartitionKey::check(key).map_err(|error| BatchError::Key { at, error })?;
         }
+        if spans.flags & RECORD_FLAG_METADATA != 0 {
+            spans.check_metadata(region).map_err(|error| BatchError::Metadata { at, error })?;
+        }
         Ok(spans)
+    }
+
+    fn check_metadata(&self, region: &[u8]) -> Result<(), MetadataError> {
+        let bytes = &region[self.metadata..self.key];
+        if bytes.is_empty() {
+            return Err(MetadataError::Malformed);
+        }
+        metadata::check(bytes)?;
+        self.metadata(region).check_data(&region[self.data..self.end])
+    }
+
+    /// Only for a record that was [checked](Spans::checked).
+    #[inline]
+    fn metadata<'a>(&self, region: &'a [u8]) -> MetadataRef<'a> {
+        Metadata::checked(&region[self.metadata..self.key])
     }
 
     #[inline]
@@ -222,19 +314,19 @@ impl Spans {
 
     #[inline]
     fn size(&self) -> u64 {
-        (self.end - self.key) as u64
+        (self.end - self.metadata) as u64
     }
 
     #[inline]
     fn explicit_hash(&self, region: &[u8]) -> Option<HashKey> {
         let has_hash = self.flags & RECORD_FLAG_HASH != 0;
-        has_hash.then(|| HashKey(u128::from_le_bytes(array_at(region, self.key - HASH_BYTES))))
+        has_hash.then(|| HashKey(u128::from_le_bytes(array_at(region, self.start + RECORD_HEADER))))
     }
 }
 
 impl Records {
-    pub(crate) fn new(region: Bytes, count: u32) -> Records {
-        Records { region, at: 0, left: count }
+    pub(crate) fn new(region: Bytes, count: u32, compressed: Option<Bytes>) -> Records {
+        Records { region, at: 0, left: count, compressed }
     }
 
     /// Number of records that are left.
@@ -255,16 +347,24 @@ impl Records {
     /// Takes the next records without copying them, for as long as `fits` accepts their [sizes](RecordView::size). Stops before a
     /// record that is encrypted or invalid, and leaves it to the iterator.
     pub fn take_encoded(&mut self, mut fits: impl FnMut(u64) -> bool) -> Option<EncodedRecords> {
-        let (start, mut count, mut size, mut largest) = (self.at, 0, 0, 0);
+        let start = self.at;
+        let mut taken = EncodedRecords::none();
         while self.left > 0
             && let Ok(record) = Spans::checked(&self.region, self.at)
             && (self.left > 1 || record.end == self.region.len())
             && fits(record.size())
         {
-            (count, size, largest) = (count + 1, size + record.size(), largest.max(record.size()));
+            taken.add(&record);
             (self.at, self.left) = (record.end, self.left - 1);
         }
-        (count > 0).then(|| EncodedRecords { bytes: self.region.slice(start..self.at), count, size, largest })
+        if taken.count == 0 {
+            return None;
+        }
+        taken.bytes = self.region.slice(start..self.at);
+        if taken.bytes.len() == self.region.len() {
+            taken.compressed.clone_from(&self.compressed);
+        }
+        Some(taken)
     }
 
     fn take(&mut self) -> Result<Stored, BatchError> {
@@ -279,11 +379,15 @@ impl Records {
         }
         let key = PartitionKey::new(self.region.slice(spans.key..spans.data))
             .map_err(|error| BatchError::Key { at, error })?;
+        if spans.flags & RECORD_FLAG_METADATA != 0 {
+            spans.check_metadata(&self.region).map_err(|error| BatchError::Metadata { at, error })?;
+        }
         self.at = spans.end;
         Ok(Stored::Clear(Record {
             partition_key: key,
             explicit_hash: spans.explicit_hash(&self.region),
             data: self.region.slice(spans.data..spans.end),
+            metadata: spans.metadata(&self.region).shared_with(&self.region),
         }))
     }
 }

@@ -299,6 +299,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("kinesis:UpdateMaxRecordSize", Stream).alias(UPDATE),
     logged("kinesis:UpdateShardCount", Stream),
     logged("kinesis:UpdateStreamMode", Stream).alias(CHANGE),
+    logged("kinesis:UpdateStreamRecordDistributionStrategy", Stream).alias(CHANGE).since(Level::ZONES),
     logged("kinesis:UpdateStreamWarmThroughput", Stream).alias(CHANGE),
     quiet("lambda:InvokeFunction", Function).since(Level::RESOURCES),
     quiet("s3:PutObject", Destination).since(Level::RESOURCES),

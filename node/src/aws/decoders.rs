@@ -54,6 +54,26 @@ pub fn slice(bytes: &[u8]) {
     assert_eq!(stored.take_encoded(|_| true), Some(records));
 }
 
+/// A compressed slice of AppendSlices. The first two bytes are its declared length. If it is accepted, a reader of the log finds the
+/// same records, also between those of other calls.
+pub fn compressed(bytes: &[u8]) {
+    let Some((declared, frames)) = bytes.split_first_chunk() else { return };
+    let declared = u16::from_le_bytes(*declared).into();
+    let Ok(records) = EncodedRecords::parse_received(bytes::Bytes::copy_from_slice(frames), declared) else { return };
+    let shard = ShardId { stream: StreamId(1), index: 0 };
+    let mut batch = BatchBuilder::new(0);
+    batch.compress(shard.stream);
+    batch.push(shard, Part::Encoded(records.clone()));
+    records.records().for_each(|record| batch.push(shard, record));
+    batch.push(shard, Part::Encoded(records.clone()));
+    let batch = BatchView::decode(batch.finish().payload).expect("every replica can apply it");
+    let slice = batch.slices().next().expect("a batch has a slice");
+    let stored = slice.read(batch.payload()).expect("every replica can read it");
+    assert!(
+        stored.eq(std::iter::repeat_n(&records, 3).flat_map(EncodedRecords::records).map(|record| Ok(record.into())))
+    );
+}
+
 /// A CBOR body. The first byte of the input chooses the operation.
 pub fn cbor(bytes: &[u8]) {
     body(Form::Cbor, bytes);
@@ -239,10 +259,12 @@ mod tests {
         b"Action=AssumeRoleWithWebIdentity&RoleArn=arn%3Aaws&WebIdentityToken=eyJhbGciOiJFUzI1NiIsImtpZCI6IjEifQ.\
           eyJpc3MiOiJodHRwczovL2lkLmV4YW1wbGUiLCJhdWQiOlsiYnJhaWQiXSwic3ViIjoiYSIsImV4cCI6MX0.AAAA",
         b"\0\0\x01\0\x04\0\0\0kdata\x01\0\x02\0\0\0\0\0an explicit hash\xc3\xa4",
+        b"\x04\0\x01\0\x04\0\0\0\x0f\0\x03\x07\0\0\0\0\0\0\0\x01\x02\0abckdata",
+        b"\x63\x02\x28\xb5\x2f\xfd\x00\x48\x9d\x00\x00\x60\x00\x00\x03\x00\x58\x02\x00\x00\x6b\x65\x79\x78\x01\x00\x54\x2a\x90\x04",
     ];
 
     fn all(bytes: &[u8]) {
-        for decoder in [json, cbor, event, signature, credentials, policy, iterator, slice, tables, token] {
+        for decoder in [json, cbor, event, signature, credentials, policy, iterator, slice, compressed, tables, token] {
             decoder(bytes);
         }
     }
@@ -292,5 +314,7 @@ mod tests {
         assert!(input.projection().is_ok() && input.either("FilterExpression", "ScanFilter").is_ok());
         assert!(parameters(text(8))["WebIdentityToken"].ends_with(".AAAA"));
         assert_eq!(EncodedRecords::parse(SAMPLES[9].into()).map(|records| records.count()), Ok(2));
+        assert!(EncodedRecords::parse(SAMPLES[10].into()).is_ok_and(|records| records.has_metadata()));
+        assert!(EncodedRecords::parse_received(SAMPLES[11][2..].into(), 611).is_ok());
     }
 }

@@ -588,7 +588,7 @@ fn of_shard_count(error: &ShardCountError, text: String) -> Error {
 fn of_attribute(error: &AttributeError) -> Reason {
     match error {
         AttributeError::TooMany { .. } => Reason::LimitExceeded,
-        AttributeError::TooLong { .. } => Reason::Invalid,
+        AttributeError::TooLong { .. } | AttributeError::Encrypted | AttributeError::NotOnDemand => Reason::Invalid,
         AttributeError::NoSuchConsumer { .. } => Reason::ConsumerNotFound,
         AttributeError::ConsumerExists { .. } => Reason::ConsumerExists,
         AttributeError::NoPolicy => Reason::PolicyNotFound,

@@ -108,6 +108,8 @@ pub fn from_change(message: v1::ChangeAttributesRequest) -> Result<AttributeChan
             AttributeChange::Mode { mode: mode.ok_or_else(|| Error::invalid("mode", "is unknown"))? }
         }
         Change::WarmMibps(mibps) => AttributeChange::WarmThroughput { mibps },
+        Change::Compression(is_on) => AttributeChange::Compression { is_on },
+        Change::EvenDistribution(is_even) => AttributeChange::Distribution { is_even },
         Change::Register(it) => {
             AttributeChange::Register { name: consumer_name("register.name", &it.name)?, tags: from_tags(it.tags) }
         }

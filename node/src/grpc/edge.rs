@@ -228,7 +228,7 @@ fn explained(response: Response<Body>) -> Response<Body> {
 }
 
 /// The node did not start the request, because it is busy with others.
-fn full(why: impl Into<String>) -> Error {
+pub(super) fn full(why: impl Into<String>) -> Error {
     Error::new(Reason::Full, why).retry(OVERLOAD_RETRY)
 }
 

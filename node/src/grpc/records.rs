@@ -11,9 +11,13 @@ use braid_stream::sequence::SequenceNumber;
 use futures_util::{Stream, StreamExt};
 use tonic::Status;
 
+use super::edge::full;
 use super::streams::stream_name;
 use crate::call::{Call, Error, Numbers, Poll, PutOptions, Reason, Subscribe};
+use crate::memory::Held;
+use crate::read::Accepted;
 use crate::service::Service;
+use crate::wire::compressed::{compress_results, decompress_put};
 use crate::wire::error::to_status;
 use crate::wire::fetch::{from_fetch, from_watch, to_fetched, to_tips};
 use crate::wire::records::{
@@ -21,7 +25,7 @@ use crate::wire::records::{
     to_begun, to_forwarded, to_opened, to_read, to_verdict,
 };
 use crate::wire::shard_index;
-use crate::wire::slices::{from_slices, numbers_of, to_appended};
+use crate::wire::slices::{from_slices, numbers_of, plain_bytes, to_appended};
 
 /// gRPC's clients accept messages of 4 MiB by default. The rest is for 10,000 sequence numbers, times and offsets.
 const GET_BYTES_DEFAULT: u64 = 3 << 20;
@@ -40,7 +44,7 @@ pub async fn put_one(
         SequenceNumber::parse(&message.sequence_number_for_ordering)
             .map_err(|e| Error::invalid("sequence_number_for_ordering", e))?;
     }
-    let record = from_record("", message.data, message.partition_key, &message.explicit_hash_key)?;
+    let record = from_record("", message.data, message.partition_key, &message.explicit_hash_key, message.metadata)?;
     let verdicts = service.writes.put(call, &name, vec![record], &PutOptions::default()).await.map_err(|error| {
         match error.reason {
             // PutRecord has one record and no list: name its own field.
@@ -55,6 +59,30 @@ pub async fn put_one(
 }
 
 pub async fn put(
+    service: &Service,
+    call: &Call,
+    mut message: v1::PutRecordsRequest,
+) -> Result<v1::PutRecordsResponse, Error> {
+    let Some(compressed) = message.compressed.take() else { return put_plain(service, call, message).await };
+    if !call.is_forwarded() {
+        // Policies that test partition keys would not see these records.
+        return Err(Error::invalid("compressed", "is only for calls between nodes: use AppendSlices"));
+    }
+    let _room = room_to_decompress(service, compressed.plain_bytes.into())?;
+    message.records = decompress_put(&compressed)?;
+    Box::pin(put_plain(service, call, message)).await.map(compress_results)
+}
+
+/// Like a request itself, its decompressed records count in the node's memory until they are stored.
+fn room_to_decompress(service: &Service, bytes: u64) -> Result<Option<Held>, Error> {
+    if bytes == 0 {
+        return Ok(None);
+    }
+    let held = service.memory.requests.hold(bytes);
+    held.map(Some).ok_or_else(|| full("the node holds as many bytes of requests as it may; try again"))
+}
+
+async fn put_plain(
     service: &Service,
     call: &Call,
     message: v1::PutRecordsRequest,
@@ -74,7 +102,7 @@ pub async fn put(
         return Err(Error::invalid("only_shards", why));
     }
     let records = message.records.into_iter().enumerate().map(|(nth, it)| {
-        from_record(format_args!("records[{nth}]."), it.data, it.partition_key, &it.explicit_hash_key)
+        from_record(format_args!("records[{nth}]."), it.data, it.partition_key, &it.explicit_hash_key, it.metadata)
     });
     let records = records.collect::<Result<_, _>>()?;
     let verdicts = service.writes.put(call, &name, records, &options).await?;
@@ -87,6 +115,7 @@ pub async fn put(
     Ok(v1::PutRecordsResponse {
         failed_record_count: u32::try_from(failed).expect("a request has at most 500 records"),
         records: verdicts.into_iter().map(if call.is_forwarded() { to_forwarded } else { to_verdict }).collect(),
+        compressed: None,
     })
 }
 
@@ -96,6 +125,7 @@ pub async fn append_slices(
     mut message: v1::AppendSlicesRequest,
 ) -> Result<v1::AppendSlicesResponse, Error> {
     let name = stream_name(&message.stream_name)?;
+    let _room = room_to_decompress(service, plain_bytes(&message.slices)?)?;
     let slices = from_slices(std::mem::take(&mut message.slices))?;
     let appended = match numbers_of(message, &slices)? {
         Some(numbers) => Box::pin(service.writes.append_numbered(call, &name, &slices, numbers)).await,
@@ -196,7 +226,8 @@ pub async fn subscribe(service: &Service, call: &Call, message: v1::SubscribeToS
     let (consumer, reader) = (message.consumer, reader_name(&message.reader)?.to_string());
     let events = service.reads.subscribe(call, &Subscribe { stream, shard, from, consumer, reader }).await;
     let events = events.map_err(|error| named(error, SUBSCRIPTION_START))?;
-    let mut encoder = EventEncoder::new(from, message.accept_encoded);
+    let accepted = Accepted { metadata: message.accept_metadata, compressed: message.accept_compressed };
+    let mut encoder = EventEncoder::new(from, message.accept_encoded.then_some(accepted));
     Ok(Box::pin(events.map(move |event| event.map(|event| encoder.encode(event)).map_err(to_status))))
 }
 
@@ -205,7 +236,8 @@ pub async fn fetch(
     call: &Call,
     message: v1::FetchRecordsRequest,
 ) -> Result<v1::FetchRecordsResponse, Error> {
-    let encoded = message.accept_encoded;
+    let accepted = Accepted { metadata: message.accept_metadata, compressed: message.accept_compressed };
+    let encoded = message.accept_encoded.then_some(accepted);
     let fetch = from_fetch(stream_name(&message.stream_name)?, message)?;
     let fetched = service.reads.fetch(call, &fetch).await.map_err(|error| named(error, SUBSCRIPTION_START))?;
     Ok(to_fetched(fetched, EventEncoder::new(fetch.from, encoded)))

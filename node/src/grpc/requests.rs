@@ -234,6 +234,8 @@ impl ApiRequest for v1::ChangeAttributesRequest {
             }
             Some(Change::Deregister(name)) => named("DeregisterConsumer").with("consumerName", name),
             Some(Change::OnlyProducer(change)) => named("OnlyProducer").with("producer", &change.producer),
+            Some(Change::Compression(is_on)) => named("Compression").with("enabled", is_on),
+            Some(Change::EvenDistribution(is_even)) => named("EvenDistribution").with("enabled", is_even),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use braid_proto::v1;
+use braid_stream::Level;
 use braid_stream::autoscale::Bounds;
 use braid_stream::catalog::{StreamMode, StreamShard};
 use braid_stream::hash::HashKey;
@@ -346,6 +347,9 @@ fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::Strea
         tags: to_tags(service.access.visible_tags(call, &it.name)),
         encrypted: service.streams.has_key(it.id),
         deletion_protection: service.streams.is_protected(it.id),
+        compressed: service.cluster.in_catalog(|catalog| catalog.is_compressed(it.id)),
+        takes_metadata: service.cluster.in_catalog(|catalog| catalog.level() >= Level::ZONES),
+        even_distribution: service.cluster.in_catalog(|catalog| catalog.distributes_evenly(it.id)),
         only_producer: service.streams.only_producer(it.id).map(String::from).unwrap_or_default(),
         limits: Some(v1::StreamLimits {
             write_bytes_per_s: routes.limits.write_bytes_per_s,

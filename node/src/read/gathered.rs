@@ -102,8 +102,7 @@ impl Gathered<'_> {
             return Err(damaged(slice, &format!("log entry {} is there", entry.id().index)));
         }
         let found = BatchView::slice_at(entry.payload(), slice.pos).map_err(|e| damaged(slice, &e))?;
-        let records = BatchView::records_at(entry.payload(), slice.pos).map_err(|e| damaged(slice, &e))?;
-        self.take_records(extent, slice, (found, records), self.budget.bytes, open)
+        self.take_records(extent, slice, (found, entry.payload()), self.budget.bytes, open)
     }
 
     /// The same, if only the slice's own bytes were read.
@@ -115,7 +114,7 @@ impl Gathered<'_> {
         open: impl Fn(&Bytes) -> Result<Record, SealError>,
     ) -> Result<(), ReadError> {
         let found = BatchView::of_slice(bytes).map_err(|e| damaged(slice, &e))?;
-        self.take_records(extent, slice, found, self.budget.bytes, open)
+        self.take_records(extent, slice, (found, bytes), self.budget.bytes, open)
     }
 
     /// The same for several, with the budget's overshoot.
@@ -128,7 +127,7 @@ impl Gathered<'_> {
         for (slice, bytes) in slices {
             if !self.full() {
                 let found = BatchView::of_slice(bytes).map_err(|e| damaged(slice, &e))?;
-                self.take_records(extent, slice, found, self.budget.bytes + self.budget.overshoot, &open)?;
+                self.take_records(extent, slice, (found, bytes), self.budget.bytes + self.budget.overshoot, &open)?;
             }
         }
         self.full |= self.records.cost() >= self.budget.bytes;
@@ -139,7 +138,7 @@ impl Gathered<'_> {
         &mut self,
         extent: &Extent,
         slice: &IndexEntry,
-        (found, mut records): (Slice, Records),
+        (found, payload): (Slice, &Bytes),
         bytes_max: u64,
         open: impl Fn(&Bytes) -> Result<Record, SealError>,
     ) -> Result<(), ReadError> {
@@ -157,6 +156,7 @@ impl Gathered<'_> {
             return Err(damaged(slice, &why));
         }
         let skip = u32::try_from(self.next.0 - slice.first.0).expect("within the slice");
+        let mut records = found.read(payload).map_err(of_batch)?;
         records.skip_records(skip).map_err(of_batch)?;
         self.take_encoded(extent, slice, &mut records, bytes_max);
         for record in records {

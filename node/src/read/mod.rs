@@ -42,7 +42,7 @@ use crate::tier::leader::Tiering;
 use gathered::Gathered;
 use lookahead::Lookahead;
 use records::cost;
-pub use records::{StoredRecord, StoredRecords};
+pub use records::{Accepted, Piece, StoredRecord, StoredRecords};
 use unreadable::Unreadable;
 
 /// The most bytes of log entries per read.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the records are consecutive.
 
+use braid_stream::metadata::MetadataRef;
 use braid_stream::record::Record;
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::slice::{EncodedRecords, RecordView};
@@ -42,6 +43,26 @@ pub struct Run {
     /// When the leader received them, in milliseconds since the Unix epoch.
     pub arrival_ms: u64,
     content: Content,
+}
+
+/// What a client can read in the stored encoding. Those before version 0.3.0 can read neither.
+#[derive(Copy, Clone, Debug, Default)]
+pub struct Accepted {
+    /// Records with metadata.
+    pub metadata: bool,
+    /// zstd frames.
+    pub compressed: bool,
+}
+
+/// Records with one arrival time, encoded for a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// When the leader received them, in milliseconds since the Unix epoch.
+    pub arrival_ms: u64,
+    /// The records.
+    pub bytes: Bytes,
+    /// If they are compressed: their length once decompressed. Otherwise 0.
+    pub plain_bytes: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -96,12 +117,21 @@ impl StoredRecords {
         })
     }
 
-    /// The records without their explicit hash keys, which no reader gets, in pieces with one arrival time each. Copies only the
-    /// records that the log stores in another way.
-    pub fn encode(&self) -> impl Iterator<Item = (u64, Bytes)> {
-        let share_a_copy = |a: &Run, b: &Run| a.arrival_ms == b.arrival_ms && a.verbatim().or(b.verbatim()).is_none();
-        let encode = |runs: &[Run]| runs[0].verbatim().cloned().unwrap_or_else(|| copy_without_hashes(runs));
-        self.runs.chunk_by(share_a_copy).map(move |runs| (runs[0].arrival_ms, encode(runs)))
+    /// The records without their explicit hash keys, which no reader gets. Copies only the records that the log stores in another
+    /// way than the client accepts.
+    pub fn encode(&self, accepted: Accepted) -> impl Iterator<Item = Piece> {
+        let needs_copy = move |run: &Run| run.verbatim(accepted).is_none();
+        let share_a_copy = move |a: &Run, b: &Run| a.arrival_ms == b.arrival_ms && needs_copy(a) && needs_copy(b);
+        self.runs.chunk_by(share_a_copy).map(move |runs| {
+            let (bytes, plain_bytes) = match runs[0].verbatim(accepted) {
+                Some(records) => match records.compressed() {
+                    Some(frames) if accepted.compressed => (frames.clone(), records.bytes().len() as u32),
+                    _ => (records.bytes().clone(), 0),
+                },
+                None => (copy_for_client(runs, accepted), 0),
+            };
+            Piece { arrival_ms: runs[0].arrival_ms, bytes, plain_bytes }
+        })
     }
 
     pub(super) fn push(&mut self, StoredRecord { sequence_number, arrival_ms, record }: StoredRecord) {
@@ -144,12 +174,11 @@ impl Run {
         }
     }
 
-    /// Its stored bytes, if readers can have them as they are.
-    fn verbatim(&self) -> Option<&Bytes> {
-        match &self.content {
-            Content::Encoded(records) if !records.has_explicit_hashes() => Some(records.bytes()),
-            _ => None,
-        }
+    /// Its stored records, if the client can have them as they are.
+    fn verbatim(&self, accepted: Accepted) -> Option<&EncodedRecords> {
+        let Content::Encoded(records) = &self.content else { return None };
+        let is_readable = accepted.metadata || !records.has_metadata();
+        (is_readable && !records.has_explicit_hashes()).then_some(records)
     }
 
     fn number(&self, nth: u32) -> SequenceNumber {
@@ -157,13 +186,16 @@ impl Run {
     }
 }
 
-fn copy_without_hashes(runs: &[Run]) -> Bytes {
+fn copy_for_client(runs: &[Run], accepted: Accepted) -> Bytes {
     let stored_len = |run: &Run| match &run.content {
         Content::Encoded(records) => records.bytes().len(),
         Content::Single(record) => record.view().encoded_len(),
     };
     let mut bytes = Vec::with_capacity(runs.iter().map(stored_len).sum());
-    let mut copy = |record: RecordView<'_>| RecordView { explicit_hash: None, ..record }.encode(&mut bytes);
+    let mut copy = |record: RecordView<'_>| {
+        let metadata = if accepted.metadata { record.metadata } else { MetadataRef::default() };
+        RecordView { explicit_hash: None, metadata, ..record }.encode(&mut bytes);
+    };
     for run in runs {
         match &run.content {
             Content::Encoded(records) => records.iter().for_each(&mut copy),

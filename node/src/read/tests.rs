@@ -51,11 +51,7 @@ fn none(_: &Bytes) -> Result<Record, SealError> {
 }
 
 fn record(data: &str) -> Record {
-    Record {
-        partition_key: PartitionKey::parse("k").unwrap(),
-        explicit_hash: None,
-        data: Bytes::copy_from_slice(data.as_bytes()),
-    }
+    Record::new(PartitionKey::parse("k").unwrap(), Bytes::copy_from_slice(data.as_bytes()))
 }
 
 /// A log entry with records of shard 1 and `data` for shard 0, and shard 0's index entry.

@@ -34,7 +34,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 const SMALL_PART: usize = 10;
 
 /// Puts can share a call if they have this in common. The group is part of it, so that one without a leader delays no other.
-type Destination = (NodeId, GroupId, StreamName);
+/// The flag says whether the call may be compressed.
+type Destination = (NodeId, GroupId, StreamName, bool);
 
 type Outcome = Result<Vec<Verdict>, CallError>;
 
@@ -67,7 +68,7 @@ impl Remote {
         if is_small && !options.keep_order && !options.has_terms() && options.only_shards.is_empty() {
             let (answer, outcome) = oneshot::channel();
             let records = records.iter().map(|(shard, record)| (*shard, (*record).clone())).collect();
-            let destination = (self.place.0, group, stream.clone());
+            let destination = (self.place.0, group, stream.clone(), self.compresses_puts);
             if self.connections.coalescer.push(&destination, Waiting { records, bytes, deadline, answer }) {
                 task::spawn(self.clone().send_waiting(destination));
             }
@@ -179,7 +180,7 @@ mod tests {
 
     fn put(count: usize, bytes: u64) -> Waiting {
         let partition_key = PartitionKey::parse("key").unwrap();
-        let records = vec![(shard(0), Record { partition_key, explicit_hash: None, data: "data".into() }); count];
+        let records = vec![(shard(0), Record::new(partition_key, "data")); count];
         Waiting { records, bytes, deadline: Instant::now(), answer: oneshot::channel().0 }
     }
 

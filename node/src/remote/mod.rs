@@ -41,7 +41,7 @@ use crate::peer::{Dialer, Lane, LinkError, Links, TooLong, UNKNOWN_FRAME, check_
 use crate::replication::CatalogHandle;
 use crate::replication::compare::Comparison;
 use crate::routing::Router;
-use crate::wire::{FORWARDED, contents, copies, error, fetch, records, report};
+use crate::wire::{FORWARDED, compressed, contents, copies, error, fetch, records, report};
 use channels::{Channels, Place, Port, lost};
 use coalesce::Coalescer;
 use legacy::LegacyNodes;
@@ -103,6 +103,7 @@ struct Connections {
 pub struct Remote {
     connections: Arc<Connections>,
     place: Place,
+    compresses_puts: bool,
 }
 
 impl Nodes {
@@ -118,7 +119,7 @@ impl Nodes {
 
     /// The node `node`, which serves other nodes at `address`.
     pub fn at(&self, node: NodeId, address: impl Into<String>) -> Remote {
-        Remote { connections: self.0.clone(), place: (node, address.into()) }
+        Remote { connections: self.0.clone(), place: (node, address.into()), compresses_puts: false }
     }
 
     /// Whether some of them may be legacy nodes.
@@ -128,6 +129,12 @@ impl Nodes {
 }
 
 impl Remote {
+    /// Whether puts and their responses travel compressed, where that pays. Only for compressed streams: every node of their
+    /// cluster knows zstd, and their lengths are no secret.
+    pub fn compressing_puts(self, compresses_puts: bool) -> Remote {
+        Remote { compresses_puts, ..self }
+    }
+
     /// Sends `message` to the node's peer port, or to its client port if it is a legacy node.
     async fn call<M: Clone, R, Made>(
         &self,
@@ -172,8 +179,11 @@ impl Remote {
         options: &PutOptions,
         deadline: Instant,
     ) -> Result<Vec<Verdict>, CallError> {
-        let message = records::to_put(stream, records, nth, options);
-        let results = self.call(message, Some(deadline), rpc!(put_records)).await?.records;
+        let mut message = records::to_put(stream, records, nth, options);
+        if self.compresses_puts {
+            compressed::compress_put(&mut message);
+        }
+        let results = compressed::decompress_results(self.call(message, Some(deadline), rpc!(put_records)).await?)?;
         if results.len() != records.len() {
             let why = format!("the leader's node answered {} results for {} records", results.len(), records.len());
             return Err(CallError::Lost(Error::lost(why)));
@@ -222,6 +232,8 @@ impl Remote {
             consumer: it.consumer.clone(),
             reader: it.reader.clone(),
             accept_encoded: true,
+            accept_metadata: true,
+            accept_compressed: true,
         };
         let events = self.call(message, None, rpc!(subscribe_to_shard)).await?;
         Ok(Box::pin(events.map(|event| match event {

@@ -55,5 +55,5 @@ impl Contents {
 
 /// Takes a slice's own bytes.
 pub(crate) fn is_zeroed(slice: &Bytes) -> bool {
-    BatchView::of_slice(slice).is_ok_and(|(header, _)| header.is_zeroed(slice))
+    BatchView::of_slice(slice).is_ok_and(|header| header.is_zeroed(slice))
 }

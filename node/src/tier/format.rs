@@ -159,7 +159,7 @@ impl ObjectIndex {
         let mut decoded = Spans::default();
         let mut first = block.first;
         while let Ok(time_ms) = raw.try_get_u64_le() {
-            let (slice, _) = BatchView::of_slice(&raw).map_err(|_| MALFORMED)?;
+            let slice = BatchView::of_slice(&raw).map_err(|_| MALFORMED)?;
             let end = first.advance(slice.count.into());
             decoded.spans.push(Span { shard: block.shard, first, end, first_ms: time_ms, last_ms: time_ms });
             decoded.slices.push(raw.split_to(slice.records().end));

@@ -19,6 +19,8 @@ pub fn to_fetch(fetch: &Fetch) -> v1::FetchRecordsRequest {
         max_bytes: fetch.bytes_max,
         reader: fetch.reader.to_string(),
         accept_encoded: true,
+        accept_metadata: true,
+        accept_compressed: true,
         track_lag: fetch.tracks_lag,
     }
 }

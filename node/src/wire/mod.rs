@@ -5,11 +5,13 @@
 //!
 //! Not here: conversions that only clients need (`grpc/`), and the Kinesis API's messages.
 
+pub mod compressed;
 pub mod contents;
 pub mod copies;
 pub mod error;
 pub mod fetch;
 mod health;
+mod metadata;
 pub mod records;
 pub mod report;
 pub mod slices;

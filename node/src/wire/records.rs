@@ -18,9 +18,10 @@ use bytes::Bytes;
 use tonic::Code;
 
 use super::error::{from_detail, to_detail};
+use super::metadata::{from_metadata, to_metadata};
 use super::{from_range, to_range};
 use crate::call::{Begun, Child, Error, Event, Numbers, OpenedProducer, PutOptions, Read, Verdict};
-use crate::read::{StoredRecord, StoredRecords};
+use crate::read::{Accepted, Piece, StoredRecord, StoredRecords};
 
 // ---------------------------------------------------------------- writing
 
@@ -30,6 +31,7 @@ pub fn from_record(
     data: Bytes,
     partition_key: String,
     explicit_hash: &str,
+    metadata: Option<Box<v1::RecordMetadata>>,
 ) -> Result<Record, Error> {
     let partition_key =
         PartitionKey::new(Bytes::from(partition_key)).map_err(|e| Error::invalid(format!("{path}partition_key"), e))?;
@@ -37,7 +39,10 @@ pub fn from_record(
         "" => None,
         text => Some(HashKey::parse(text).map_err(|e| Error::invalid(format!("{path}explicit_hash_key"), e))?),
     };
-    Ok(Record { partition_key, explicit_hash, data })
+    let invalid = |error| Error::invalid(format!("{path}metadata"), error);
+    let metadata = from_metadata(metadata).map_err(invalid)?;
+    metadata.check_data(&data).map_err(invalid)?;
+    Ok(Record { partition_key, explicit_hash, data, metadata })
 }
 
 /// The run of a producer that numbers its records. `each` and `bookmarks` are in the order of the records.
@@ -153,6 +158,7 @@ pub fn to_put(
         after_sequence_number: after.map(|number| number.to_string()).unwrap_or_default(),
         all_or_nothing: *all_or_nothing,
         only_shards: only_shards.iter().map(to_expected).collect(),
+        compressed: None,
     }
 }
 
@@ -163,6 +169,7 @@ fn to_record(record: &Record, number: u64, bookmark: Option<&Bookmark>) -> v1::P
         data: record.data.clone(),
         partition_key: record.partition_key.as_str().to_string(),
         explicit_hash_key: record.explicit_hash.map(|hash| hash.to_string()).unwrap_or_default(),
+        metadata: to_metadata(&record.metadata),
     }
 }
 
@@ -332,12 +339,14 @@ fn to_stored(it: StoredRecord) -> v1::Record {
         data: it.record.data,
         partition_key: it.record.partition_key.as_str().to_string(),
         offset: Some(it.sequence_number.offset.0),
+        metadata: to_metadata(&it.record.metadata),
     }
 }
 
 fn from_stored(it: v1::Record) -> Result<StoredRecord, Error> {
     let partition_key = PartitionKey::new(Bytes::from(it.partition_key)).map_err(unreadable)?;
-    let record = Record { partition_key, explicit_hash: None, data: it.data };
+    let metadata = from_metadata(it.metadata).map_err(unreadable)?;
+    let record = Record { partition_key, explicit_hash: None, data: it.data, metadata };
     let (sequence_number, arrival_ms) = (number(&it.sequence_number)?, it.approximate_arrival_timestamp_ms);
     Ok(StoredRecord { sequence_number, arrival_ms, record })
 }
@@ -406,15 +415,15 @@ fn from_gap(gap: v1::Gap) -> Range<Offset> {
 
 /// Converts the events of one subscription or fetch, and counts the records that each has passed over.
 pub struct EventEncoder {
-    /// Whether the client accepts the records in their stored encoding.
-    accepts_encoded: bool,
+    /// `None`: the client does not accept the records in their stored encoding.
+    accepted: Option<Accepted>,
     /// The offset at which the next event should begin, if that is known.
     expected: Option<Offset>,
 }
 
 impl EventEncoder {
-    pub fn new(from: IteratorKind, accepts_encoded: bool) -> EventEncoder {
-        EventEncoder { accepts_encoded, expected: from.offset() }
+    pub fn new(from: IteratorKind, accepted: Option<Accepted>) -> EventEncoder {
+        EventEncoder { accepted, expected: from.offset() }
     }
 
     pub fn encode(&mut self, event: Event) -> v1::SubscribeToShardEvent {
@@ -422,10 +431,9 @@ impl EventEncoder {
         let expected = self.expected.replace(end).or(event.gap.as_ref().map(|gap| gap.start));
         let passed = expected.map_or(0, |expected| end.0.saturating_sub(expected.0));
         let missed = passed.saturating_sub(event.records.len() as u64);
-        let (encoded, records) = if self.accepts_encoded {
-            (to_encoded(&event.records), Vec::new())
-        } else {
-            (None, event.records.iter().map(to_stored).collect())
+        let (encoded, records) = match self.accepted {
+            Some(accepted) => (to_encoded(&event.records, accepted), Vec::new()),
+            None => (None, event.records.iter().map(to_stored).collect()),
         };
         v1::SubscribeToShardEvent {
             encoded,
@@ -441,17 +449,18 @@ impl EventEncoder {
 }
 
 /// `None` if there are no records.
-fn to_encoded(records: &StoredRecords) -> Option<v1::EncodedRecords> {
+fn to_encoded(records: &StoredRecords, accepted: Accepted) -> Option<v1::EncodedRecords> {
     let first = Some(to_position(records.runs().first()?.first));
-    let runs = records.encode().map(|(arrival_ms, records)| v1::EncodedRun { records, arrival_ms }).collect();
+    let run = |Piece { arrival_ms, bytes, plain_bytes }| v1::EncodedRun { records: bytes, arrival_ms, plain_bytes };
+    let runs = records.encode(accepted).map(run).collect();
     Some(v1::EncodedRecords { first, runs })
 }
 
 fn from_encoded(v1::EncodedRecords { first, runs }: v1::EncodedRecords) -> Result<StoredRecords, Error> {
     let first = first.filter(|_| !runs.is_empty()).ok_or_else(|| unreadable("no position, or no records"))?;
     let (mut stored, mut offset) = (StoredRecords::default(), first.offset);
-    for v1::EncodedRun { records, arrival_ms } in runs {
-        let records = EncodedRecords::parse(records).map_err(unreadable)?;
+    for v1::EncodedRun { records, arrival_ms, plain_bytes } in runs {
+        let records = EncodedRecords::parse_received(records, plain_bytes).map_err(unreadable)?;
         let (count, created_s, arrival_s) = (records.count(), first.shard_created_s, arrival_ms / 1000);
         let number = SequenceNumber { created_s, shard_index: first.shard_index, offset: Offset(offset), arrival_s };
         let next = offset.checked_add(count.into()).filter(|_| created_s.max(arrival_s) <= SECOND_MAX);

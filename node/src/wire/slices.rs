@@ -1,17 +1,32 @@
 //! Messages of AppendSlices.
 
 use braid_proto::v1;
-use braid_stream::limits::{APPEND_RECORDS_MAX, PUT_RECORDS_MAX};
+use braid_stream::limits::{APPEND_RECORDS_MAX, PUT_BYTES_MAX_LARGE, PUT_RECORDS_MAX};
 use braid_stream::slice::EncodedRecords;
 
 use super::records::{from_run, to_position, to_verdict};
 use crate::call::{Error, Numbers, Run, Slice, SlicesAppended};
 
-/// Checks everything that does not depend on the stream.
+/// The most that a call's slices may declare: the largest put, and the records' headers.
+const PLAIN_BYTES_MAX: u64 = PUT_BYTES_MAX_LARGE + (1 << 20);
+
+/// The memory that decompressing the slices will take. Fails if they declare more than any call may have.
+pub fn plain_bytes(messages: &[v1::Slice]) -> Result<u64, Error> {
+    match messages.iter().map(|slice| u64::from(slice.plain_bytes)).sum() {
+        bytes @ ..=PLAIN_BYTES_MAX => Ok(bytes),
+        bytes => {
+            Err(Error::invalid("slices", format!("declare {bytes} plain bytes: at most {PLAIN_BYTES_MAX} are allowed")))
+        }
+    }
+}
+
+/// Decompresses the slices, and checks everything that does not depend on the stream.
 pub fn from_slices(messages: Vec<v1::Slice>) -> Result<Vec<Slice>, Error> {
+    plain_bytes(&messages)?;
     let slice = |(nth, message): (usize, v1::Slice)| {
         let invalid = |why: String| Error::invalid(format!("slices[{nth}].records"), why);
-        let records = EncodedRecords::parse(message.records).map_err(|error| invalid(error.to_string()))?;
+        let records = EncodedRecords::parse_received(message.records, message.plain_bytes)
+            .map_err(|error| invalid(error.to_string()))?;
         match records.count() as usize {
             ..=PUT_RECORDS_MAX => Ok(Slice { shard: message.shard_index, records }),
             count => Err(invalid(format!("{count} records: 1 to {PUT_RECORDS_MAX} are allowed"))),

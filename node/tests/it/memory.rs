@@ -88,7 +88,7 @@ async fn append_with_node_0(cluster: &TestCluster) {
         let group = (1..=3).filter_map(|id| groups.get(GroupId(id))).find(|group| group.is_leader())?;
         let shard: ShardId = group.state(|it| it.shards().next().expect("a shard in each group").id);
         let partition_key = PartitionKey::parse("k").unwrap();
-        group.append(vec![(shard, Record { partition_key, explicit_hash: None, data: "x".into() }.into())]).await.ok()
+        group.append(vec![(shard, Record::new(partition_key, "x").into())]).await.ok()
     })
     .await;
 }

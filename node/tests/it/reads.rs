@@ -37,7 +37,7 @@ async fn node_with(shards: u32, records: usize, entries: impl Iterator<Item = Ra
     let stream = catalog.state(|it| it.stream(&StreamName::parse(STREAM).unwrap()).unwrap().id);
     let group = eventually("the group", || cluster.node(0).groups().get(GROUP).filter(|it| it.is_leader())).await;
     let key = PartitionKey::parse("k").unwrap();
-    let record = Record { partition_key: key, explicit_hash: None, data: vec![b'.'; RECORD_BYTES - 1].into() };
+    let record = Record::new(key, vec![b'.'; RECORD_BYTES - 1]);
     for shards in entries {
         let of_shard = |index| repeat_n((ShardId { stream, index }, record.clone().into()), records);
         group.append(shards.flat_map(of_shard).collect()).await.unwrap();

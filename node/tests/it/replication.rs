@@ -54,7 +54,7 @@ async fn leader_of(cluster: &TestCluster, group: GroupId) -> GroupHandle {
 fn record(i: usize, bytes: usize) -> Record {
     let mut data = format!("record {i} ").into_bytes();
     data.resize(bytes.max(data.len()), b'.');
-    Record { partition_key: PartitionKey::parse(&format!("key-{i}")).unwrap(), explicit_hash: None, data: data.into() }
+    Record::new(PartitionKey::parse(&format!("key-{i}")).unwrap(), data)
 }
 
 /// Appends through the current leader, until the record is acknowledged. Returns its offset.

@@ -33,8 +33,7 @@ pub async fn cluster_with(nodes: usize, shards: u32) -> (TestCluster, GroupHandl
 }
 
 async fn append(group: &GroupHandle, shard: ShardId) {
-    let record =
-        Record { partition_key: PartitionKey::parse("k").unwrap(), explicit_hash: None, data: b"data"[..].into() };
+    let record = Record::new(PartitionKey::parse("k").unwrap(), "data");
     group.append(vec![(shard, record.into())]).await.unwrap();
 }
 

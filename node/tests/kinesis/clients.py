@@ -31,6 +31,7 @@ from botocore.exceptions import ClientError
 from cluster import ACCOUNT, BOUND_S, REGION, Kinesis, caller_identity, equal, refused, wait
 from kcl import KCL_2, KCL_3, Worker, java
 from device_store import device_store
+from distribution import distribution
 from key_service import key_service
 from lease_tables import clients as dynamodb
 from lease_tables import lease_tables
@@ -46,11 +47,8 @@ def table(endpoints):
             kind, name, *rest = line.rstrip("\n").split(" ", 2)
             ours[(kind == "operation", name)] = (kind, rest[0] if rest else "")
     model = botocore.session.get_session().get_service_model("kinesis")
-    newest = ("Queue", "DistributionStrategy")
-    left_out = {"RecordDistributionStrategy", "ChannelCount", "QueueCount", "ChannelCountLimit"}
-    unsupported = ("RecordDistributionStrategy", "AUTO")
-    also_required = {("PutRecordInput", "PartitionKey"), ("PutRecordsRequestEntry", "PartitionKey")}
-    operations = [it for it in model.operation_names if not any(word in it for word in newest)]
+    left_out = {"ChannelCount", "QueueCount", "ChannelCountLimit"}
+    operations = [it for it in model.operation_names if "Queue" not in it]
     equal(sorted(name for is_operation, name in ours if is_operation), sorted(operations))
 
     def bounds(shape):
@@ -65,7 +63,7 @@ def table(endpoints):
         if shape.type_name == "structure":
             if raw.get("exception"):
                 return ("error", "")
-            needed = set(shape.required_members) | {it for name, it in also_required if name == shape.name}
+            needed = set(shape.required_members)
             members = [
                 f"{name}{'!' if name in needed else ''}:{member.name}"
                 for name, member in shape.members.items()
@@ -78,7 +76,7 @@ def table(endpoints):
         elif shape.type_name == "map":
             words = [shape.key.name, shape.value.name, bounds(shape)]
         elif raw.get("enum"):
-            return ("enum", " ".join(value for value in raw["enum"] if (shape.name, value) != unsupported))
+            return ("enum", " ".join(raw["enum"]))
         else:
             pattern = raw.get("pattern", "")
             # The whole text must match. Kinesis's messages leave out the anchors.
@@ -100,8 +98,8 @@ def life_of_a_stream(endpoints):
     kinesis = Kinesis(endpoints)
     before = time.time()
     made = kinesis.create("orders", 3, RecordDistributionStrategy="USER_PARTITION_KEY")
-    text = refused("ValidationException", kinesis.create, name="spread", RecordDistributionStrategy="AUTO")
-    assert "recordDistributionStrategy" in text and "[USER_PARTITION_KEY]" in text, text
+    text = refused("InvalidArgumentException", kinesis.create, name="spread", RecordDistributionStrategy="AUTO")
+    assert "on-demand" in text, text
     equal(made["StreamARN"], f"arn:aws:kinesis:{REGION}:{ACCOUNT}:stream/orders")
     equal((made["OpenShardCount"], made["RetentionPeriodHours"], made["EncryptionType"]), (3, 24, "NONE"))
     assert abs(made["StreamCreationTimestamp"].timestamp() - before) < 30

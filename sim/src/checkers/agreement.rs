@@ -313,7 +313,7 @@ mod tests {
             for text in data {
                 let partition_key = PartitionKey::parse("k").unwrap();
                 let data = Bytes::copy_from_slice(text.as_bytes());
-                batch.push(SHARD, Record { partition_key, explicit_hash: None, data });
+                batch.push(SHARD, Record::new(partition_key, data));
             }
             self.apply(GroupCommand::decode(batch.finish().payload).unwrap());
         }

@@ -36,6 +36,7 @@ impl Run {
         }
         if let Some(stream) = self.first_stream() {
             self.do_chore(Chore::Protect(stream.into())).await;
+            self.do_chore(Chore::SwitchCompression(stream.into())).await;
             self.do_chore(Chore::RecordBackup).await;
         }
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };

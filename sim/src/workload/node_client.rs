@@ -151,6 +151,7 @@ impl NodeClient {
                     partition_key,
                     explicit_hash_key,
                     sequence_number_for_ordering: String::new(),
+                    metadata: None,
                 };
                 let put = |mut node: BraidClient<Channel>, request| async move { node.put_record(request).await };
                 let outcome = match self.ask(node, request, put).await {

@@ -79,6 +79,20 @@ pub(super) async fn protect(client: &Client, stream: &str) -> Result<(), Failure
     Ok(client.set_deletion_protection(stream, false).await?)
 }
 
+/// Turns the stream's compression off and on again. Each call returns only once the stream's description shows its change.
+pub(super) async fn switch_compression(client: &Client, stream: &str) -> Result<(), Failure> {
+    let description = client.describe_stream(stream).await?;
+    if !description.takes_metadata || description.encrypted {
+        return Ok(());
+    }
+    for is_on in [false, true] {
+        if client.set_compression(stream, is_on).await?.compressed != is_on {
+            return Err(format!("the compression of {stream} is not {is_on} after it was set").into());
+        }
+    }
+    Ok(())
+}
+
 /// Records a backup that began an hour ago. The cluster must then report that age.
 pub(super) async fn record_backup(client: &Client) -> Result<(), Failure> {
     let status = client.cluster_status().await?;

@@ -61,6 +61,7 @@ pub enum Chore {
     Produce(String),
     Consume(String),
     Protect(String),
+    SwitchCompression(String),
     RecordBackup,
 }
 
@@ -161,6 +162,7 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::Produce(stream) => trials::produce(&client, stream).await?,
         Chore::Consume(stream) => trials::consume(&client, stream).await?,
         Chore::Protect(stream) => trials::protect(&client, stream).await?,
+        Chore::SwitchCompression(stream) => trials::switch_compression(&client, stream).await?,
         Chore::RecordBackup => trials::record_backup(&client).await?,
     }
     Ok(())

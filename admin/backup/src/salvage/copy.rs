@@ -276,7 +276,8 @@ impl Inventory {
                     .is_none(),
                 Stored::Clear(_) => false,
             };
-            let records = BatchView::records_at(batch.payload(), slice.pos).expect("a slice of this batch");
+            // Compaction may have zeroed the slice. Then it has no records to read.
+            let records = slice.read(batch.payload()).into_iter().flatten();
             if blocked.contains(&slice.shard) || records.flatten().any(lacks_key) {
                 blocked.insert(slice.shard);
                 *self.voided.entry(slice.shard).or_default() += u64::from(slice.count);

@@ -550,17 +550,19 @@ impl GroupHandle {
     /// per record, in the same order.
     pub async fn append(&self, records: Vec<(ShardId, Stored)>) -> Result<Vec<AppendOutcome>, ProposeError> {
         let parts = records.into_iter().map(|(shard, record)| (shard, Part::Record(record))).collect();
-        self.append_parts(parts, Vec::new()).await
+        self.append_parts(parts, Vec::new(), false).await
     }
 
     /// Like `append`, for records and encoded slices. A slice's outcome is that of its first record. `terms` has the terms of
-    /// the first parts' slices, each with the number of its parts, which are all of one shard.
+    /// the first parts' slices, each with the number of its parts, which are all of one shard. `is_compressed`: whether their
+    /// stream is, and this group's feature level allows it.
     pub async fn append_parts(
         &self,
         parts: Vec<(ShardId, Part)>,
         terms: Vec<(usize, Terms)>,
+        is_compressed: bool,
     ) -> Result<Vec<AppendOutcome>, ProposeError> {
-        self.0.proposer.append(parts, terms).await
+        self.0.proposer.append(parts, terms, is_compressed).await
     }
 
     /// Proposes a command that is not an append.

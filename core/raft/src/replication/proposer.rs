@@ -57,6 +57,7 @@ struct Waiting {
     records: Vec<(ShardId, Part)>,
     /// The slices that are appended on terms, each with the number of its records. They come first.
     terms: Vec<(usize, Terms)>,
+    is_compressed: bool,
     admitted: OwnedSemaphorePermit,
     answer: Answer,
 }
@@ -94,11 +95,12 @@ impl Proposer {
     }
 
     /// Appends records of one stream in order. Returns one outcome per part, in the same order. `terms`: the terms of the first
-    /// records' slices, each with the number of its records.
+    /// records' slices, each with the number of its records. `is_compressed`: whether their stream is.
     pub async fn append(
         &self,
         records: Vec<(ShardId, Part)>,
         terms: Vec<(usize, Terms)>,
+        is_compressed: bool,
     ) -> Result<Vec<AppendOutcome>, ProposeError> {
         if records.is_empty() {
             return Ok(Vec::new());
@@ -114,7 +116,7 @@ impl Proposer {
             return Err(overloaded(RETRY_MIN));
         };
         let (answer, outcome) = oneshot::channel();
-        let waiting = Waiting { records, terms, admitted, answer };
+        let waiting = Waiting { records, terms, is_compressed, admitted, answer };
         if self.queue.try_send(waiting).is_err() {
             return Err(overloaded(RETRY_MIN));
         }
@@ -211,6 +213,9 @@ fn build(mut waiting: Vec<Waiting>, time_ms: u64) -> Batch {
     let counts: Vec<usize> = waiting.iter().map(|append| append.records.len()).collect();
     builder.reserve(counts.iter().sum());
     for append in &mut waiting {
+        if append.is_compressed {
+            builder.compress(append.records[0].0.stream);
+        }
         let mut records = append.records.drain(..).peekable();
         for (count, terms) in &append.terms {
             let shard = records.peek().expect("a slice has records").0;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, CatalogError, CatalogReply, Change, StreamError, StreamMode, StreamStatus};
 use crate::catalog_command::{AttributeChange, ChangeAttributes, SetAccount};
 use crate::ids::StreamId;
-use crate::level::{Level, LevelError};
+use crate::level::LevelError;
 use crate::limits::{
     ACCOUNTS_MAX, CONSUMERS_CREATING_MAX, CONSUMERS_MAX, KEY_ID_CHARS_MAX, NAMESPACE_CHARS_MAX, POLICY_BYTES_MAX,
     TAG_KEY_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX, TIME_MS_MAX,
@@ -142,8 +142,8 @@ impl Catalog {
 
     pub(super) fn change_attributes(&mut self, command: &ChangeAttributes) -> Result<CatalogReply, CatalogError> {
         let ChangeAttributes { stream: id, change, .. } = command;
-        if matches!(change, AttributeChange::OnlyProducer { .. }) && self.head.level < Level::ONLY_PRODUCERS {
-            return Err(LevelError::NotInForce { needs: Level::ONLY_PRODUCERS, in_force: self.head.level }.into());
+        if self.head.level < change.level() {
+            return Err(LevelError::NotInForce { needs: change.level(), in_force: self.head.level }.into());
         }
         let (id, at_ms) = (*id, self.head.last_time_ms.max(command.at_ms.min(TIME_MS_MAX)));
         let revision = self.head.revision + 1;
@@ -153,7 +153,9 @@ impl Catalog {
         let status = stream.status;
         let allowed = match change {
             // Tags given at creation are set right after the stream is created.
-            AttributeChange::Tags { .. } => status != StreamStatus::Deleting,
+            AttributeChange::Tags { .. }
+            | AttributeChange::Compression { .. }
+            | AttributeChange::Distribution { .. } => status != StreamStatus::Deleting,
             AttributeChange::Encryption { .. } | AttributeChange::Mode { .. } => {
                 matches!(status, StreamStatus::Active | StreamStatus::Updating) && free
                     || status == StreamStatus::Creating
@@ -170,6 +172,9 @@ impl Catalog {
         };
         if !allowed {
             return Err(StreamError::Status { stream: id, status }.into());
+        }
+        if matches!(change, AttributeChange::Distribution { is_even: true }) && stream.mode != StreamMode::OnDemand {
+            return Err(AttributeError::NotOnDemand.into());
         }
         attributes.change(change, at_ms)?;
         let mut updates = false;
@@ -192,12 +197,7 @@ impl Catalog {
             // The shards stay unchanged. Only the bounds that narrowed the on-demand mode's are removed.
             self.changes.autoscale.remove(&id);
         }
-        if matches!(change, AttributeChange::Encryption { key: None }) {
-            self.unseal_stream(id);
-        }
-        if let AttributeChange::OnlyProducer { producer } = change {
-            self.only_producers.set(id, producer.clone());
-        }
+        self.change_other_sections(id, change);
         self.head.last_time_ms = at_ms;
         if attributes == Attributes::default() {
             self.attributes.streams.remove(&id);
@@ -205,6 +205,18 @@ impl Catalog {
             self.attributes.streams.insert(id, attributes);
         }
         Ok(CatalogReply::AttributesChanged { stream: id })
+    }
+
+    /// The part of an accepted change that is not in [`Attributes`].
+    fn change_other_sections(&mut self, id: StreamId, change: &AttributeChange) {
+        match change {
+            AttributeChange::Encryption { key: None } => self.unseal_stream(id),
+            AttributeChange::OnlyProducer { producer } => self.only_producers.set(id, producer.clone()),
+            AttributeChange::Compression { is_on } => self.write_modes.set_compressed(id, *is_on),
+            AttributeChange::Distribution { is_even } => self.write_modes.set_distributed(id, *is_even),
+            AttributeChange::Mode { mode: StreamMode::Provisioned } => self.write_modes.set_distributed(id, false),
+            _ => {}
+        }
     }
 
     /// Consumers that were being created become ACTIVE; consumers that were being deleted are removed.
@@ -285,8 +297,14 @@ impl Attributes {
                 self.shard_metrics.retain(|it| !disable.contains(it));
                 Ok(())
             }
+            AttributeChange::Compression { is_on: true } if self.encryption_key.is_some() => {
+                Err(AttributeError::Encrypted)
+            }
             // They are elsewhere in the catalog.
-            AttributeChange::Mode { .. } | AttributeChange::OnlyProducer { .. } => Ok(()),
+            AttributeChange::Mode { .. }
+            | AttributeChange::OnlyProducer { .. }
+            | AttributeChange::Compression { .. }
+            | AttributeChange::Distribution { .. } => Ok(()),
             AttributeChange::WarmThroughput { mibps } => {
                 self.warm_mibps = Some(*mibps);
                 Ok(())
@@ -362,4 +380,8 @@ pub enum AttributeError {
     ConsumerExists { name: ConsumerName },
     #[error("there is no policy")]
     NoPolicy,
+    #[error("an encrypted stream can't be compressed")]
+    Encrypted,
+    #[error("only an on-demand stream can distribute its records automatically")]
+    NotOnDemand,
 }

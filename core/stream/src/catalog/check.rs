@@ -180,6 +180,7 @@ impl Catalog {
         found.extend(gone.map(|stream| Violation::WrongAttributes { stream }));
         self.check_access(&mut found);
         self.check_safeguards(&mut found);
+        self.check_write_modes(&mut found);
         self.check_quotas(&mut found);
         self.check_stream_keys(&mut found);
         self.check_resources(&mut found);

@@ -29,6 +29,7 @@ use super::stream::Stream;
 use super::stream_keys::StreamKeys;
 use super::streams::{Former, Streams};
 use super::topology::Topology;
+use super::write_modes::WriteModes;
 use super::{Catalog, Head};
 use crate::autoscale::Bounds;
 use crate::ids::{GroupId, NodeId, StreamId};
@@ -70,7 +71,8 @@ const PROCEDURES: u8 = 20;
 const TENANCY: u8 = 21;
 const ROLES: u8 = 22;
 const STORAGE_QUOTAS: u8 = 23;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=STORAGE_QUOTAS;
+const WRITE_MODES: u8 = 24;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=WRITE_MODES;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -102,6 +104,7 @@ impl Catalog {
         sections::write(&mut out, TENANCY, &self.storage.tenancy);
         sections::write(&mut out, ROLES, &self.access.roles);
         sections::write(&mut out, STORAGE_QUOTAS, &self.storage_quotas);
+        sections::write(&mut out, WRITE_MODES, &self.write_modes);
         Bytes::from(out)
     }
 
@@ -134,6 +137,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         quotas: found.read(QUOTAS)?,
         storage_quotas: found.read(STORAGE_QUOTAS)?,
         only_producers: found.read(ONLY_PRODUCERS)?,
+        write_modes: found.read(WRITE_MODES)?,
         safeguards: found.read(SAFEGUARDS)?,
         resources: found.read(RESOURCES)?,
         packing: found.read(PACKING)?,
@@ -190,6 +194,7 @@ impl Flat {
         assert!(it.safeguards == Safeguards::default(), "there are no safeguards before level 17");
         assert!(it.procedures == Procedures::default(), "there are no procedures before level 17");
         assert!(it.storage_quotas.is_empty(), "there are no quotas on stored bytes before level 18");
+        assert!(it.write_modes == WriteModes::default(), "there are no write modes before level 21");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -252,6 +257,7 @@ impl Flat {
             quotas: Quotas::default(),
             storage_quotas: BTreeMap::new(),
             only_producers: OnlyProducers::default(),
+            write_modes: WriteModes::default(),
             safeguards: Safeguards::default(),
             resources: Resources::default(),
             packing: Packing::default(),

@@ -78,6 +78,7 @@ impl Catalog {
             quotas: self.quotas,
             storage_quotas: self.storage_quotas,
             only_producers: self.only_producers,
+            write_modes: self.write_modes,
             safeguards,
             resources: self.resources.paused(),
             packing: self.packing,

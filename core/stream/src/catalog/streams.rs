@@ -96,6 +96,7 @@ impl Catalog {
         let stream = Stream::create(id, command, self.head.last_time_ms, created_s, places);
         self.streams.by_name.insert(stream.name.clone(), id);
         self.streams.by_id.insert(id, stream);
+        self.write_modes.set_compressed(id, self.head.level >= Level::ZONES);
         Ok(CatalogReply::StreamCreating { stream: id })
     }
 
@@ -194,6 +195,7 @@ impl Catalog {
         self.storage.local_retention_ms.remove(&id);
         self.stream_keys.0.remove(&id);
         self.only_producers.set(id, None);
+        self.write_modes.forget(id);
         if planted(Bug::StreamIdReused) && id.0 + 1 == self.streams.next {
             self.streams.next -= 1;
         }

@@ -5,8 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Encodings, assert_golden, sample, samples};
+use crate::batch::Part;
 use crate::command::{OpenShards, SetSettings};
+use crate::ids::ShardId;
+use crate::metadata::Metadata;
 use crate::record::Stored;
+use crate::slice::EncodedRecords;
 use crate::versioned::DecodeError;
 use crate::{BatchBuilder, CatalogCommand, GroupCommand, Numbered, PartitionKey, Record, Terms};
 
@@ -73,19 +77,40 @@ fn appends() -> Vec<(&'static str, GroupCommand)> {
         GroupCommand::decode(batch.finish().payload).unwrap()
     };
     let record = |explicit_hash| {
-        Stored::Clear(Record { partition_key: PartitionKey::parse("key").unwrap(), explicit_hash, data: "data".into() })
+        Stored::Clear(Record {
+            partition_key: PartitionKey::parse("key").unwrap(),
+            explicit_hash,
+            data: "data".into(),
+            metadata: Default::default(),
+        })
     };
     let numbered =
         Numbered { producer: sample(), epoch: sample(), first: 7, last: 8, range: sample(), digest: 9, bookmark: None };
     let bookmarked = Numbered { bookmark: sample(), ..numbered.clone() };
+    let metadata = Metadata::builder().header("name", "value").producer_time_ms(7).no_key().no_data().build().unwrap();
+    let with_metadata = Record { metadata, ..Record::new(PartitionKey::parse("key").unwrap(), "") };
     vec![
         ("Append", append(Terms::default(), record(None))),
         ("Append/explicit-hash", append(Terms::default(), record(sample()))),
+        ("Append/metadata", append(Terms::default(), with_metadata.into())),
+        ("Append/compressed", compressed_append()),
         ("Append/encrypted", append(Terms::default(), Stored::Sealed("ciphertext".into()))),
         ("Append/conditional", append(Terms { next: sample(), ..Terms::default() }, record(None))),
         ("Append/bookmark", append(Terms { numbered: Some(bookmarked), ..Terms::default() }, record(None))),
         ("Append/idempotent", append(Terms { numbered: Some(numbered), ..Terms::default() }, record(None))),
     ]
+}
+
+/// The frame is given, since another version of zstd may compress the same record to other bytes.
+fn compressed_append() -> GroupCommand {
+    let frame = b"\x28\xb5\x2f\xfd\x04\x48\x9d\x00\x00\x60\x00\x00\x03\x00\x58\x02\x00\x00\x6b\x65\x79\x78\x01\x00\x54\x2a\x90\x04\x47\x25\x99\xd4";
+    let records = EncodedRecords::parse_received(frame[..].into(), 611).unwrap();
+    assert!(records.records().eq([Record::new(PartitionKey::parse("key").unwrap(), vec![b'x'; 600])]));
+    let shard: ShardId = sample();
+    let mut batch = BatchBuilder::new(1_700_000_000_000);
+    batch.compress(shard.stream);
+    batch.push(shard, Part::Encoded(records));
+    GroupCommand::decode(batch.finish().payload).unwrap()
 }
 
 /// Asserts that every tag that `decode` knows has a sample.

@@ -29,11 +29,7 @@ fn shard_id(stream: u32, index: u32) -> ShardId {
 }
 
 fn record(bytes: usize) -> Record {
-    Record {
-        partition_key: PartitionKey::parse("key").unwrap(),
-        explicit_hash: None,
-        data: Bytes::from(vec![7; bytes]),
-    }
+    Record::new(PartitionKey::parse("key").unwrap(), Bytes::from(vec![7; bytes]))
 }
 
 fn append(time_ms: u64, shards: &[ShardId]) -> GroupCommand {

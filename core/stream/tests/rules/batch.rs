@@ -18,6 +18,7 @@ fn record(key: &str, data: &[u8], hash: Option<u128>) -> Record {
         partition_key: PartitionKey::parse(key).unwrap(),
         explicit_hash: hash.map(HashKey),
         data: Bytes::copy_from_slice(data),
+        metadata: Default::default(),
     }
 }
 

@@ -14,11 +14,7 @@ fn shard() -> ShardId {
 #[test]
 fn an_append_is_its_batch_and_shares_it() {
     let mut batch = BatchBuilder::new(5);
-    let record = Record {
-        partition_key: PartitionKey::parse("key").unwrap(),
-        explicit_hash: None,
-        data: Bytes::from_static(b"data"),
-    };
+    let record = Record::new(PartitionKey::parse("key").unwrap(), Bytes::from_static(b"data"));
     batch.push(shard(), &record);
     let payload = batch.finish().payload;
     let command = GroupCommand::decode(payload.clone()).unwrap();

@@ -65,11 +65,7 @@ impl Cluster {
     /// Returns the record's offset and time.
     pub fn append(&mut self, group: GroupId, time_ms: u64, terms: Terms) -> Result<(u64, u64), Refused> {
         let mut batch = BatchBuilder::new(time_ms);
-        batch.push_slice(
-            SHARD,
-            &terms,
-            [Record { partition_key: PartitionKey::parse("k").unwrap(), explicit_hash: None, data: "x".into() }],
-        );
+        batch.push_slice(SHARD, &terms, [Record::new(PartitionKey::parse("k").unwrap(), "x")]);
         let Applied::Appended(mut appended) = self.apply(group, GroupCommand::decode(batch.finish().payload).unwrap())
         else {
             panic!()

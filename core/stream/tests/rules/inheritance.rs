@@ -82,7 +82,7 @@ impl World {
         let number = self.tick();
         let mut terms = numbered(name, 1, number);
         terms.numbered.as_mut().unwrap().range = range;
-        let record = Record { partition_key: PartitionKey::parse("k").unwrap(), explicit_hash: None, data: "x".into() };
+        let record = Record::new(PartitionKey::parse("k").unwrap(), "x");
         let mut batch = BatchBuilder::new(number);
         batch.push_slice(spec.id, &terms, [record]);
         let applied = self.groups[group].apply_next(&GroupCommand::decode(batch.finish().payload).unwrap());

@@ -57,7 +57,7 @@ impl Leader {
 
     /// Uploads and evicts an object of the size of a full segment.
     fn upload(&mut self, at_ms: u64) {
-        let record = Record { partition_key: PartitionKey::parse("k").unwrap(), explicit_hash: None, data: "x".into() };
+        let record = Record::new(PartitionKey::parse("k").unwrap(), "x");
         let mut batch = BatchBuilder::new(at_ms);
         batch.push_slice(SHARD, &Terms::default(), [record]);
         self.apply(&GroupCommand::decode(batch.finish().payload).unwrap());

@@ -155,11 +155,7 @@ fn numbered(producer: &ProducerName, epoch: Epoch, range: HashRange, records: &[
 }
 
 fn record(key: u8, data: u64) -> Record {
-    Record {
-        partition_key: PartitionKey::parse(&format!("k{key}")).unwrap(),
-        explicit_hash: None,
-        data: Bytes::from(data.to_string()),
-    }
+    Record::new(PartitionKey::parse(&format!("k{key}")).unwrap(), Bytes::from(data.to_string()))
 }
 
 fn name() -> ProducerName {

@@ -6,11 +6,7 @@ use braid_stream::{HashKey, PartitionKey, Record};
 use bytes::Bytes;
 
 fn record(data_bytes: u64) -> Record {
-    Record {
-        partition_key: PartitionKey::parse("key").unwrap(),
-        explicit_hash: None,
-        data: Bytes::from(vec![0; data_bytes as usize]),
-    }
+    Record::new(PartitionKey::parse("key").unwrap(), Bytes::from(vec![0; data_bytes as usize]))
 }
 
 fn large() -> Limits {

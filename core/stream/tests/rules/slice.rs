@@ -12,7 +12,7 @@ fn encode(records: &[RecordView<'_>]) -> Vec<u8> {
 }
 
 fn record(partition_key: &str) -> RecordView<'_> {
-    RecordView { partition_key, explicit_hash: None, data: b"data" }
+    RecordView { partition_key, explicit_hash: None, data: b"data", metadata: Default::default() }
 }
 
 #[test]

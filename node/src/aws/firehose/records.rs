@@ -94,7 +94,7 @@ impl FirehoseCall<'_> {
 
     async fn append(&self, stream: &StreamName, hash: u128, records: Vec<Bytes>) -> Result<Vec<Outcome>, Error> {
         let key = PartitionKey::new(Bytes::from(format!("{:08x}", hash >> 96))).expect("eight digits are a key");
-        let record = |data| Record { partition_key: key.clone(), explicit_hash: Some(HashKey(hash)), data };
+        let record = |data| Record { explicit_hash: Some(HashKey(hash)), ..Record::new(key.clone(), data) };
         let records = records.into_iter().map(record).collect();
         let verdicts = self.api.service.writes.put(&self.call, stream, records, &PutOptions::default()).await?;
         Ok(verdicts.into_iter().map(|verdict| verdict.outcome).collect())

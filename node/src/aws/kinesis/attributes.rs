@@ -193,6 +193,11 @@ impl KinesisCall<'_> {
 
     // ------------------------------------------------------------ modes, accounts
 
+    pub(super) async fn update_distribution(&self, input: &Structure) -> Result<(), Fault> {
+        let is_even = input.needed("RecordDistributionStrategy") == "AUTO";
+        self.change(&self.stream(input)?, AttributeChange::Distribution { is_even }).await.map(drop)
+    }
+
     pub(super) async fn update_mode(&self, input: &Structure) -> Result<(), Fault> {
         let stream = self.stream(input)?;
         let mode = match input.structure("StreamModeDetails").and_then(|it| it.text("StreamMode")) {

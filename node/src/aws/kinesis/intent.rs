@@ -122,7 +122,7 @@ impl KinesisCall<'_> {
                 });
                 PartitionKeys::of(records.collect::<Option<Vec<_>>>()?)
             }
-            _ => PartitionKeys::of(key_and_data(input)),
+            _ => PartitionKeys::of([key_and_data(input)?]),
         }
     }
 }

@@ -173,6 +173,7 @@ impl Shared {
             "EnableEnhancedMonitoring" => output(asked.set_monitoring(given, true)),
             "DisableEnhancedMonitoring" => output(asked.set_monitoring(given, false)),
             "UpdateStreamMode" => nothing(asked.update_mode(given)),
+            "UpdateStreamRecordDistributionStrategy" => nothing(asked.update_distribution(given)),
             "UpdateStreamWarmThroughput" => output(asked.update_warm_throughput(given)),
             "DescribeLimits" => output(asked.describe_limits()),
             "DescribeAccountSettings" => output(asked.describe_account()),

@@ -6,6 +6,7 @@ use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::ShardId;
 use braid_stream::iterator::{IteratorKind, IteratorToken};
 use braid_stream::limits::{GET_BYTES_MAX, GET_RECORDS_MAX, ITERATOR_MS_MAX, PUT_BYTES_MAX_LARGE};
+use braid_stream::metadata::Metadata;
 use braid_stream::name::{PartitionKey, ProducerName};
 use braid_stream::producer::{Epoch, NUMBER_MAX};
 use braid_stream::record::Record;
@@ -77,6 +78,9 @@ impl KinesisCall<'_> {
 
     /// `path`: where the records are in the request, either a list or the single record's data.
     async fn put(&self, stream: &Named, records: Vec<Record>, path: &str) -> Result<Vec<Verdict>, Fault> {
+        if let Some(nth) = records.iter().position(|record| record.metadata.has_no_key()) {
+            Box::pin(self.check_key_is_optional(stream, path, nth)).await?;
+        }
         let options = PutOptions { numbers: self.numbers(records.len())?, ..PutOptions::default() };
         let fault = |error: Error| match &error.reason {
             Reason::Records(request) => of_request(request, path),
@@ -87,6 +91,19 @@ impl KinesisCall<'_> {
         }
         self.end_dry_run()?;
         self.api.service.writes.put(&self.call, &stream.name, records, &options).await.map_err(fault)
+    }
+
+    /// Only a stream with the strategy `AUTO` takes a record without a partition key, such as record `nth`.
+    async fn check_key_is_optional(&self, stream: &Named, path: &str, nth: usize) -> Result<(), Fault> {
+        let cluster = &self.api.service.cluster;
+        let is_even = |id| cluster.in_catalog(|catalog| catalog.distributes_evenly(id));
+        let is_known_to_be = cluster.router.stream(&stream.name).is_ok_and(|routes| is_even(routes.stream.id));
+        // This node may not have heard of the change yet.
+        if is_known_to_be || is_even(self.described(stream).await?.stream.id) {
+            return Ok(());
+        }
+        let record = if path == "records" { format!("records.{}.member.", nth + 1) } else { String::new() };
+        Err(validate::missing(&format!("{record}partitionKey")))
     }
 
     /// The records' numbers, if the caller gives them any: they follow the first one's.
@@ -295,7 +312,14 @@ impl Start {
 /// Moves a record out of a request.
 fn record(input: &mut Structure) -> Result<Record, Fault> {
     let Some(Value::Blob(data)) = input.take("Data") else { unreachable!("validated to be bytes") };
-    let Some(Value::Text(key)) = input.take("PartitionKey") else { unreachable!("validated to be a text") };
+    let (key, metadata) = match input.take("PartitionKey") {
+        Some(Value::Text(key)) => (key, Metadata::default()),
+        // The stand-in is the same in a retry. It varies, since it chooses the shard of a numbered record.
+        _ => (
+            format!("{:08x}", crc32fast::hash(&data)),
+            Metadata::builder().no_key().build().expect("it has no headers"),
+        ),
+    };
     let partition_key = PartitionKey::new(Bytes::from(key)).map_err(|e| Fault::argument(e.to_string()))?;
     let explicit_hash = match input.text("ExplicitHashKey") {
         Some(text) => Some(HashKey::parse(text).map_err(|_| {
@@ -305,7 +329,7 @@ fn record(input: &mut Structure) -> Result<Record, Fault> {
         })?),
         None => None,
     };
-    Ok(Record { partition_key, explicit_hash, data })
+    Ok(Record { partition_key, explicit_hash, data, metadata })
 }
 
 fn of_request(error: &braid_stream::record::RequestError, path: &str) -> Fault {
@@ -348,7 +372,7 @@ pub(super) fn stored(it: StoredRecord, encryption: Option<&'static str>) -> Stru
         .with("SequenceNumber", it.sequence_number.to_string())
         .with("ApproximateArrivalTimestamp", time(it.arrival_ms))
         .with("Data", it.record.data)
-        .with("PartitionKey", it.record.partition_key.as_str())
+        .with_some("PartitionKey", (!it.record.metadata.has_no_key()).then_some(it.record.partition_key.as_str()))
         .with_some("EncryptionType", encryption)
 }
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::time::Instant;
-use braid_stream::catalog::{Attributes, StreamMode, StreamStatus};
+use braid_stream::Level;
+use braid_stream::catalog::{AttributeError, Attributes, StreamMode, StreamStatus};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::{KIB, LimitOverrides, SHARDS_ON_DEMAND};
 use braid_stream::listing::ShardFilter;
@@ -62,8 +63,15 @@ impl KinesisCall<'_> {
         let (stream, new) = (self.stream(input)?, self.new_stream(input)?);
         let warm = input.integer("WarmThroughputMiBps").map(attributes::warm).transpose()?;
         self.check_account(new.mode == StreamMode::OnDemand, new.shards.into()).await?;
+        let is_even = input.text("RecordDistributionStrategy") == Some("AUTO");
+        if is_even {
+            self.check_even_distribution(&stream, new.mode).await?;
+        }
         let created = self.api.service.streams.create_stream(&self.call, new).await;
         created.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
+        if is_even {
+            self.change(&stream, AttributeChange::Distribution { is_even }).await?;
+        }
         if let Some(mibps) = warm {
             // The catalog takes this attribute only once the shards are open.
             while self.described(&stream).await?.stream.status == StreamStatus::Creating && !self.call.is_late() {
@@ -72,6 +80,15 @@ impl KinesisCall<'_> {
             self.change(&stream, AttributeChange::WarmThroughput { mibps }).await?;
         }
         Ok(())
+    }
+
+    /// Fails if a new stream could not get the strategy `AUTO`. Then it must not be created.
+    async fn check_even_distribution(&self, stream: &Named, mode: StreamMode) -> Result<(), Fault> {
+        if mode != StreamMode::OnDemand {
+            return Err(Fault::argument(AttributeError::NotOnDemand.to_string()));
+        }
+        let in_force = self.api.service.cluster.in_force(Level::ZONES).await;
+        in_force.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
     pub(super) async fn delete_stream(&self, input: &Structure) -> Result<(), Fault> {
@@ -145,7 +162,10 @@ impl KinesisCall<'_> {
         let stream = self.stream(input)?;
         self.wait_for_change(&stream).await;
         let (found, it) = self.available_description(&stream).await?;
+        let is_even = self.api.service.cluster.in_catalog(|catalog| catalog.distributes_evenly(found.stream.id));
+        let strategy = if is_even { "AUTO" } else { "USER_PARTITION_KEY" };
         let summary = attributes::describe(common(&stream, &found), &it)
+            .with_some("RecordDistributionStrategy", (found.stream.mode == StreamMode::OnDemand).then_some(strategy))
             .with("OpenShardCount", open_shards(&found))
             .with("ConsumerCount", it.consumers.len() as u32)
             .with_some("WarmThroughput", attributes::warm_throughput(&it))

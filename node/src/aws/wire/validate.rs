@@ -35,6 +35,14 @@ pub fn failed_unseen(path: &str, constraint: &str) -> Fault {
     Fault::validation(&format!("1 validation error detected: {}", text(&Shown::Unseen, &path, constraint)))
 }
 
+/// For a member that only some requests need.
+pub fn missing(path: &str) -> Fault {
+    Fault::validation(&format!(
+        "1 validation error detected: {}",
+        text(&Shown::Absent, &path, "Member must not be null")
+    ))
+}
+
 /// How a message shows a value.
 enum Shown {
     Absent,

@@ -401,6 +401,9 @@ fn to_change(stream: &StreamName, change: &AttributeChange) -> Vec<Permission> {
             [on("kinesis:RegisterStreamConsumer", None)].into_iter().chain(tag).collect()
         }
         AttributeChange::Deregister { name } => vec![on("kinesis:DeregisterStreamConsumer", Some(name))],
-        AttributeChange::OnlyProducer { .. } => vec![on("braid:ChangeAttributes", None)],
+        AttributeChange::Distribution { .. } => vec![on("kinesis:UpdateStreamRecordDistributionStrategy", None)],
+        AttributeChange::OnlyProducer { .. } | AttributeChange::Compression { .. } => {
+            vec![on("braid:ChangeAttributes", None)]
+        }
     }
 }

@@ -56,11 +56,7 @@ impl AuditWriter {
             return Ok(false);
         }
         let partition_key = PartitionKey::parse(&format!("node-{}", self.cluster.router.me()?)).expect("a valid key");
-        let record = |line: &String| Record {
-            partition_key: partition_key.clone(),
-            explicit_hash: None,
-            data: Bytes::copy_from_slice(line.as_bytes()),
-        };
+        let record = |line: &String| Record::new(partition_key.clone(), Bytes::copy_from_slice(line.as_bytes()));
         let records = lines.iter().map(record).collect();
         let options = PutOptions { keep_order: true, ..PutOptions::default() };
         let verdicts =

@@ -63,6 +63,13 @@ impl<'a> Content<'a> {
         is_expected && hashes.iter().all(|hash| route.range.contains(*hash))
     }
 
+    pub fn has_metadata(&self) -> bool {
+        match self {
+            Content::Record { record, .. } => !record.metadata.is_empty(),
+            Content::Slice { slice, .. } => slice.records.has_metadata(),
+        }
+    }
+
     /// The number of records.
     pub fn count(&self) -> u64 {
         match self {

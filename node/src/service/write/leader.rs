@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use braid_env::task;
 use braid_probe::{Bug, Mark, planted, reachable};
+use braid_stream::Level;
 use braid_stream::batch::{Part, Terms};
 use braid_stream::group::Refused;
 use braid_stream::hash::HashRange;
@@ -54,7 +55,7 @@ struct Admitted<'p, 'a> {
 
 impl Writes {
     pub(super) async fn append_as_leader(&self, append: &Append<'_>, group: GroupId, items: &[Item<'_>]) -> Verdicts {
-        let (group, excluded) = match self.check_group(append, group).await {
+        let (group, excluded) = match self.check_group(append, group, items).await {
             Ok(checked) => checked,
             Err(why) => return all_failed(items, &why),
         };
@@ -83,7 +84,12 @@ impl Writes {
     }
 
     /// Checks what holds for all items. Returns this node's replica, and why the stream takes no new record of this producer.
-    async fn check_group(&self, append: &Append<'_>, group: GroupId) -> Result<(GroupHandle, Option<Error>), Error> {
+    async fn check_group(
+        &self,
+        append: &Append<'_>,
+        group: GroupId,
+        items: &[Item<'_>],
+    ) -> Result<(GroupHandle, Option<Error>), Error> {
         let group = self.cluster.group(group)?;
         if let Some(why) = self.space.full() {
             return Err(Error::disk_full(why));
@@ -97,6 +103,9 @@ impl Writes {
         }
         if append.options.has_terms() {
             Box::pin(self.check_terms(&append.options, &group)).await?;
+        }
+        if items.iter().any(|item| item.content.has_metadata()) {
+            Box::pin(self.cluster.needs_level(&group, Level::ZONES)).await?;
         }
         Ok((group, excluded.map(Error::from)))
     }
@@ -123,7 +132,8 @@ impl Writes {
         };
         let admitted = self.admit(append, group, &items, terms, verdicts);
         let parts = admitted.items.iter().map(|(item, _)| to_part(item, cipher.as_ref())).collect();
-        let outcomes = match group.append_parts(parts, admitted.terms).await {
+        let is_compressed = self.is_compressed(append) && group.state(|state| state.level()) >= Level::ZONES;
+        let outcomes = match group.append_parts(parts, admitted.terms, is_compressed).await {
             Ok(outcomes) => outcomes,
             Err(error) => {
                 let why = self.cluster.not_proposed(group.id(), error);

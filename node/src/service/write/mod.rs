@@ -13,6 +13,7 @@
 
 mod allowances;
 mod append;
+mod distribution;
 mod forward;
 mod leader;
 mod producers;
@@ -84,17 +85,24 @@ impl Writes {
         &self,
         call: &Call,
         name: &StreamName,
-        records: Vec<Record>,
+        mut records: Vec<Record>,
         options: &PutOptions,
     ) -> Result<Vec<Verdict>, Error> {
         let routes = self.cluster.router.serving_stream(name).await?;
         check_request(&records, &routes.limits)?;
         self.check_allowances(call, &routes.stream, || (records.len() as u64, records.iter().map(Record::size).sum()))?;
+        if records.iter().any(|record| !record.metadata.is_empty()) {
+            // An older node, to which this one forwards the call, would drop it.
+            Box::pin(self.cluster.in_force(Level::ZONES)).await?;
+        }
         if options.all_or_nothing {
             // An older node, to which this one forwards the call, would not see that.
             Box::pin(self.cluster.in_force(Level::ONLY_PRODUCERS)).await?;
         } else if options.has_terms() {
             Box::pin(self.cluster.in_force(Level::PRODUCERS)).await?;
+        }
+        if !call.is_forwarded() && self.cluster.in_catalog(|catalog| catalog.distributes_evenly(routes.stream.id)) {
+            distribution::distribute(&mut records, options);
         }
         let mut verdicts = self.append_records(call, routes, &records, options).await?;
         if let Some(numbers) = &options.numbers
@@ -143,6 +151,10 @@ impl Writes {
             permit.note(&verdicts, Instant::now());
         }
         Ok(verdicts)
+    }
+
+    fn is_compressed(&self, append: &Append<'_>) -> bool {
+        self.cluster.in_catalog(|catalog| catalog.is_compressed(append.routes.stream.id))
     }
 
     /// Refuses the whole call if its stream overloads this node. Another node has already admitted a call that it forwards.

@@ -165,7 +165,7 @@ mod tests {
 
     fn records(count: usize) -> u64 {
         let partition_key = PartitionKey::parse("key").unwrap();
-        cost(&vec![Record { partition_key, explicit_hash: None, data: "data".into() }; count])
+        cost(&vec![Record::new(partition_key, "data"); count])
     }
 
     fn flood(shedder: &Shedder, now: Instant) -> Vec<PutPermit<'_>> {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
+use braid_stream::Level;
 use braid_stream::ids::GroupId;
 use braid_stream::limits::{Limits, PUT_RECORDS_MAX};
 use braid_stream::name::StreamName;
@@ -42,6 +43,9 @@ impl Writes {
             let all = || slices.iter().map(|slice| &slice.records);
             (all().map(|records| u64::from(records.count())).sum(), all().map(EncodedRecords::size).sum())
         })?;
+        if slices.iter().any(|slice| slice.records.has_metadata()) {
+            Box::pin(self.cluster.in_force(Level::ZONES)).await?;
+        }
         let cost = slices.iter().map(|slice| shedding::slice_cost(&slice.records)).sum();
         let permit = self.shed_or_admit(call, &routes, cost)?;
 

@@ -20,14 +20,7 @@ const SLICES: [(u32, u64, u64); 5] =
 
 fn slice(shard: ShardId, offset: u64) -> Bytes {
     let mut batch = BatchBuilder::new(0);
-    batch.push(
-        shard,
-        Record {
-            partition_key: PartitionKey::parse("k").unwrap(),
-            explicit_hash: None,
-            data: offset.to_string().into(),
-        },
-    );
+    batch.push(shard, Record::new(PartitionKey::parse("k").unwrap(), offset.to_string()));
     let batch = BatchView::decode(batch.finish().payload).unwrap();
     let slice = batch.slices().next().unwrap();
     batch.payload().slice(slice.pos as usize..slice.records().end)
@@ -104,7 +97,7 @@ fn every_wrong_bit_and_every_truncation_is_found() {
 #[test]
 fn zeroed_records_have_valid_checksums_but_no_digest() {
     let mut zeroed = slice(shard(0), 0).to_vec();
-    let (header, _) = BatchView::of_slice(&Bytes::from(zeroed.clone())).unwrap();
+    let header = BatchView::of_slice(&zeroed).unwrap();
     zeroed[header.records()].fill(0);
     let mut builder = ObjectBuilder::new(Watermarks::default(), 1_000, 100);
     let entry = IndexEntry {

@@ -17,10 +17,15 @@ const HIGH: u128 = u128::MAX;
 fn slice(shard_index: u32, records: &[(u128, &str)]) -> v1::Slice {
     let mut bytes = Vec::new();
     for (hash, data) in records {
-        RecordView { partition_key: "k", explicit_hash: Some(HashKey(*hash)), data: data.as_bytes() }
-            .encode(&mut bytes);
+        RecordView {
+            partition_key: "k",
+            explicit_hash: Some(HashKey(*hash)),
+            data: data.as_bytes(),
+            metadata: Default::default(),
+        }
+        .encode(&mut bytes);
     }
-    v1::Slice { shard_index, records: bytes.into() }
+    v1::Slice { shard_index, records: bytes.into(), plain_bytes: 0 }
 }
 
 fn request(slices: Vec<v1::Slice>) -> v1::AppendSlicesRequest {
@@ -70,7 +75,7 @@ async fn a_slice_beyond_the_limit_is_cut_where_a_put_would_be_and_a_malformed_ca
     let mut client = client(&cluster, 0).await;
     create(&mut client, "s", 2).await;
     let (good, large) = (|| slice(1, &[(HIGH, "good")]), "x".repeat(1 << 20));
-    let cut = v1::Slice { shard_index: 0, records: good().records.slice(1..) };
+    let cut = v1::Slice { shard_index: 0, records: good().records.slice(1..), plain_bytes: 0 };
     for (slices, field) in [
         (vec![], "slices"),
         (vec![good(), good()], "slices"),
@@ -189,6 +194,8 @@ async fn a_forwarded_fetch_returns_what_the_leader_does_in_both_forms() {
             max_bytes: 1 << 20,
             reader: "test".into(),
             accept_encoded,
+            accept_metadata: false,
+            accept_compressed: false,
         };
         let mut events = Vec::new();
         for node in 0..3 {

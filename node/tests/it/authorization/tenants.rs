@@ -128,7 +128,7 @@ async fn a_condition_on_partition_keys_holds_for_every_way_to_write() {
     assert_eq!(client.open_producer(open).await.err().map(|status| status.code()), denied);
     for (key, expected) in [(b"ann", None), (b"bob", denied)] {
         let records = [&[0, 0, 3, 0, 0, 0, 0, 0][..], key].concat().into();
-        let slices = vec![v1::Slice { shard_index: 0, records }];
+        let slices = vec![v1::Slice { shard_index: 0, records, plain_bytes: 0 }];
         let append = v1::AppendSlicesRequest { stream_name: "s".into(), slices, ..Default::default() };
         assert_eq!(client.append_slices(append).await.err().map(|status| status.code()), expected);
     }
