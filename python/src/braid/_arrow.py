@@ -25,17 +25,24 @@ SCHEMA = pa.schema(
         ("arrival_time", pa.timestamp("us", tz="UTC")),
     ]
 )
+# As in Spark's source for Kafka. A map could not repeat a name.
+_HEADERS = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))
+SCHEMA_WITH_METADATA = pa.schema([*SCHEMA, ("headers", _HEADERS), ("producer_time", pa.timestamp("us", tz="UTC"))])
 
 
-def record_batch(shard_id: str, records: Sequence[Record]) -> pa.RecordBatch:
-    columns = [
+def record_batch(shard_id: str, records: Sequence[Record], *, metadata: bool = False) -> pa.RecordBatch:
+    columns: list[Sequence[object]] = [
         [record.partition_key for record in records],
         [record.data for record in records],
         [shard_id] * len(records),
         [record.sequence_number for record in records],
         [record.arrival_ms * 1000 for record in records],
     ]
-    return pa.record_batch(columns, schema=SCHEMA)
+    if not metadata:
+        return pa.record_batch(columns, schema=SCHEMA)
+    columns.append([record.headers for record in records])
+    columns.append([record.producer_time for record in records])
+    return pa.record_batch(columns, schema=SCHEMA_WITH_METADATA)
 
 
 def check_size(size: int, max_bytes: int) -> None:
@@ -44,7 +51,9 @@ def check_size(size: int, max_bytes: int) -> None:
         raise BraidError(f"the table exceeds {max_bytes:,} bytes: {advice}", reason="LIMIT_EXCEEDED")
 
 
-async def read_table(transport: Transport, stream: str, ranges: Sequence[ShardRange], max_bytes: int) -> pa.Table:
+async def read_table(
+    transport: Transport, stream: str, ranges: Sequence[ShardRange], max_bytes: int, *, metadata: bool
+) -> pa.Table:
     """Reads the ranges concurrently, and concatenates them in their order."""
     name, size = f"reader-{secrets.token_hex(8)}", 0
 
@@ -53,13 +62,12 @@ async def read_table(transport: Transport, stream: str, ranges: Sequence[ShardRa
         batches, chunks = [], read_range(transport, stream, wanted, name=name)
         try:
             async for records in chunks:
-                batches.append(record_batch(wanted.shard_id, records))
+                batches.append(record_batch(wanted.shard_id, records, metadata=metadata))
                 size += batches[-1].nbytes
                 check_size(size, max_bytes)
         finally:
             await chunks.aclose()
         return batches
 
-    return pa.Table.from_batches(
-        [batch for batches in await map_concurrently(read, ranges) for batch in batches], SCHEMA
-    )
+    batches = [batch for batches in await map_concurrently(read, ranges) for batch in batches]
+    return pa.Table.from_batches(batches, SCHEMA_WITH_METADATA if metadata else SCHEMA)

@@ -9,19 +9,21 @@ import contextlib
 import functools
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from braid import _fork, _portal
+from braid import _fork, _metadata, _portal
 from braid._client import AsyncClient
 from braid._consumer import Consumer, Offer, poll_deadline
 from braid._delivery import Delivery
 from braid._errors import BraidError
 from braid._group import AsyncGroupConsumer
 from braid._handle import Handle
-from braid._import import Import, ImportSummary
+from braid._import import Import, ImportSummary, InputRecord, check_input
 from braid._inbox import Data, DeliveryCallback
+from braid._metadata import Headers
 from braid._options import check_callback, check_wait
 from braid._producer import AsyncProducer, ProducerOptions, check_put_options
 from braid._reader import AsyncReader
@@ -97,6 +99,9 @@ class Producer(_Handle[AsyncProducer]):
         data: Data,
         on_delivery: DeliveryCallback | None = None,
         timeout: float | None = None,
+        *,
+        headers: Headers | None = None,
+        producer_time: datetime | None = None,
     ) -> Delivery:
         """Queues a record, and blocks only while the buffer is full. A str is stored as UTF-8.
 
@@ -104,14 +109,20 @@ class Producer(_Handle[AsyncProducer]):
 
         Args:
             on_delivery: Gets the record's `Delivery` when that is done. It runs in Braid's thread, and must not block.
+            headers: A mapping, or (name, value) pairs, whose names may repeat. A str value is stored as UTF-8.
+            producer_time: A time of your choice, with a time zone. It is stored in whole milliseconds.
 
         Raises:
+            BraidError: With the reason "UNSUPPORTED" for headers or a time below feature level 21.
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
         if on_delivery is not None or timeout is not None:
             check_put_options(on_delivery, timeout)
-        delivery = self._inner._inbox.offer(partition_key, data, on_delivery, 0, b"")
-        return delivery or self._enqueue(partition_key, data, on_delivery=on_delivery, timeout=timeout)
+        metadata = b"" if headers is None and producer_time is None else _metadata.encode(headers, producer_time)
+        delivery = self._inner._inbox.offer(partition_key, data, metadata, on_delivery, 0, b"")
+        return delivery or self._enqueue(
+            partition_key, data, metadata=metadata, on_delivery=on_delivery, timeout=timeout
+        )
 
     def flush(self, timeout: float | None = None) -> None:
         """Waits until all records put so far have an outcome.
@@ -140,14 +151,15 @@ class Producer(_Handle[AsyncProducer]):
         data: Data,
         number: int = 0,
         bookmark: bytes = b"",
+        metadata: bytes = b"",
         *,
         on_delivery: DeliveryCallback | None = None,
         timeout: float | None = None,
     ) -> Delivery:
         inbox = self._inner._inbox
         deadline = None if timeout is None else time.monotonic() + timeout
-        while not (delivery := inbox.offer(key, data, on_delivery, number, bookmark)):
-            size = len(key.encode()) + len(inbox.check(key, data))
+        while not (delivery := inbox.offer(key, data, metadata, on_delivery, number, bookmark)):
+            size = len(key.encode()) + len(inbox.check(key, data)) + len(metadata)
             _portal.run(self._inner._wait_for_room(size, deadline), _time_until(deadline))
         return delivery
 
@@ -238,7 +250,7 @@ class Stream(_Wrapper[AsyncStream]):
 
     def import_records(
         self,
-        records: Iterable[tuple[str, Data]],
+        records: Iterable[InputRecord],
         *,
         producer: str,
         input_number: int = 0,
@@ -250,8 +262,8 @@ class Stream(_Wrapper[AsyncStream]):
         try:
             with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._inner._session, input_number)
-                for partition_key, data in records:
-                    for entry in resumed.push(partition_key, writer._inner._inbox.check(partition_key, data)):
+                for record in records:
+                    for entry in resumed.push(*check_input(writer._inner._inbox, record)):
                         writer._enqueue(*entry)
                 summary = resumed.finish()
         except BraidError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from braid._records import EPOCH
+from braid._metadata import EPOCH
 from braid.v1 import braid_pb2 as v1
 
 
@@ -22,7 +22,12 @@ class Limits:
 
 @dataclass(frozen=True)
 class StreamDescription:
-    """A stream and its settings. `status` is "CREATING", "ACTIVE", "UPDATING" or "DELETING"."""
+    """A stream and its settings. `status` is "CREATING", "ACTIVE", "UPDATING" or "DELETING".
+
+    Attributes:
+        compressed: Whether its new records are compressed.
+        takes_metadata: Whether its records may have headers and a producer's time. That needs feature level 21.
+    """
 
     name: str
     status: str
@@ -35,6 +40,8 @@ class StreamDescription:
     arn: str
     local_retention: timedelta | None = None
     deletion_protection: bool = False
+    compressed: bool = False
+    takes_metadata: bool = False
 
     @classmethod
     def from_message(cls, stream: v1.StreamDescription) -> StreamDescription:
@@ -52,6 +59,8 @@ class StreamDescription:
             arn=stream.arn,
             local_retention=timedelta(milliseconds=stream.local_retention_ms) if is_tiered else None,
             deletion_protection=stream.deletion_protection,
+            compressed=stream.compressed,
+            takes_metadata=stream.takes_metadata,
         )
 
 

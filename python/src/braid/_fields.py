@@ -16,20 +16,29 @@ import pyarrow.parquet as pq
 
 from braid._arrow import check_size
 from braid._errors import BraidError, DataLossError
-from braid._records import EPOCH
+from braid._metadata import EPOCH
 from braid._settings import Settings
 from braid.v1 import braid_pb2 as v1
 
 
 async def read_fields(
-    settings: Settings, stream: str, since: v1.StartingPosition, until: v1.StartingPosition, max_bytes: int
+    settings: Settings,
+    stream: str,
+    since: v1.StartingPosition,
+    until: v1.StartingPosition,
+    max_bytes: int,
+    *,
+    metadata: bool,
 ) -> pa.Table:
     """Each of the command's warnings becomes a `UserWarning`."""
     start, end = _time(since), _time(until)
     table = '"' + stream.replace('"', '""') + '"'
-    arguments = [f"FROM {table} LIMIT 0", "--since=1ms"]
+    # `*` has these two only in a query that names them.
+    columns = "* EXCLUDE (_headers, _producer_time), _headers, _producer_time" if metadata else "*"
+    query = f"SELECT {columns} FROM {table}"
+    arguments = [f"{query} LIMIT 0", "--since=1ms"]
     if start < end:
-        arguments = [f"FROM {table}"]
+        arguments = [query]
         arguments += [f"--since={start.isoformat()}"] if since.timestamp_ms else []
         arguments += [f"--until={end.isoformat()}"] if until.timestamp_ms else []
     with tempfile.TemporaryDirectory() as directory:

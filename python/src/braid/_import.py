@@ -3,6 +3,8 @@
 A record's number is its position in the input, and its bookmark has a hash chain of the input so far. The format is that
 of client/src/producer/import.rs, so this client and `braid put --producer` can resume each other's imports.
 Invariant: no record is released before the input has matched the newest stored checksum.
+
+The checksum leaves out headers and the producer's time, because a rerun has other trace ids and another clock.
 """
 
 from __future__ import annotations
@@ -10,12 +12,20 @@ from __future__ import annotations
 import hashlib
 import struct
 from bisect import bisect_right
-from typing import NamedTuple
+from datetime import datetime
+from typing import NamedTuple, Optional, Union
 
+from braid import _metadata
 from braid._errors import BraidError
 from braid._hash_keys import md5
+from braid._inbox import Data, Inbox
+from braid._metadata import Headers
 from braid._options import check_count
 from braid._sender import Session
+
+InputRecord = Union[
+    tuple[str, Data], tuple[str, Data, Optional[Headers]], tuple[str, Data, Optional[Headers], Optional[datetime]]
+]
 
 # The input's number, the highest record number of earlier inputs, and the hash chain.
 _BOOKMARK = struct.Struct(">QQ16s")
@@ -38,6 +48,16 @@ class Numbered(NamedTuple):
     data: bytes
     number: int
     bookmark: bytes
+    metadata: bytes
+
+
+def check_input(inbox: Inbox, record: InputRecord) -> tuple[str, bytes, bytes]:
+    """Refuses a bad record. Returns its key, its data and its encoded metadata."""
+    partition_key, data, *rest = record
+    if len(rest) > 2:
+        raise ValueError(f"a record has a key, data, headers and a time at most, not {2 + len(rest)} items")
+    metadata = _metadata.encode(*rest) if rest else b""
+    return partition_key, inbox.check(partition_key, data, metadata), metadata
 
 
 class Import:
@@ -74,7 +94,7 @@ class Import:
         self._checksum = bytes(16)
         self._held: list[Numbered] = []
 
-    def push(self, partition_key: str, data: bytes) -> list[Numbered]:
+    def push(self, partition_key: str, data: bytes, metadata: bytes) -> list[Numbered]:
         """Takes the input's next record, and returns the records to send now."""
         self._position += 1
         key = partition_key.encode()
@@ -83,14 +103,14 @@ class Import:
         chained = b"".join((self._checksum, position, hashed, key_bytes, key, data))
         self._checksum = hashlib.sha256(chained).digest()[:16]
         bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)
-        entry = Numbered(partition_key, data, self._base + self._position, bookmark)
+        entry = Numbered(partition_key, data, self._base + self._position, bookmark, metadata)
         if entry.number > self._newest:
             return [entry]
         if entry.number <= self._stored_number(hashed):
             self._skipped += 1
         else:
             self._held.append(entry)
-            self._held_bytes += len(key) + len(data) + _ENTRY_OVERHEAD_BYTES
+            self._held_bytes += len(key) + len(data) + len(metadata) + _ENTRY_OVERHEAD_BYTES
         if self._held_bytes > _HELD_BYTES_MAX:
             raise self._mismatch(f"has over {_HELD_BYTES_MAX >> 20} MiB before there that the stream lacks")
         if entry.number < self._newest:

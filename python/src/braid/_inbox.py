@@ -16,8 +16,10 @@ from typing import Union
 
 from braid import _fork
 from braid._delivery import Delivery, Ledger
+from braid._errors import BraidError
 from braid._runs import Entry
-from braid._slices import HEADER
+from braid._slices import HEADER, frame_with_metadata
+from braid.v1 import braid_pb2 as v1
 
 Data = Union[bytes, bytearray, memoryview, str]
 DeliveryCallback = Callable[[Delivery], object]
@@ -55,9 +57,12 @@ class _Page:
 class Inbox:
     """`on_first` runs in the loop when a record has arrived since the last `take`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, max_record_bytes: int, on_first: Callable[[], None]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, stream: v1.StreamDescription, on_first: Callable[[], None]
+    ) -> None:
         self._loop = loop
-        self._max_record_bytes = max_record_bytes
+        self._max_record_bytes = stream.max_record_bytes
+        self._takes_metadata = stream.takes_metadata
         self._on_first = on_first
         self._page = _Page(loop)
         self._tickets = itertools.count(1)
@@ -70,7 +75,7 @@ class Inbox:
         return len(self._page.accepted())
 
     def offer(
-        self, key: str, data: Data, on_delivery: DeliveryCallback | None, number: int, bookmark: bytes
+        self, key: str, data: Data, metadata: bytes, on_delivery: DeliveryCallback | None, number: int, bookmark: bytes
     ) -> Delivery | None:
         """Queues a record if there is room. This is most of a put's CPU time, so the usual case calls nothing else."""
         if type(key) is not str or type(data) is not bytes:
@@ -79,6 +84,9 @@ class Inbox:
         key_bytes = len(encoded)
         data_bytes = len(data)
         size = key_bytes + data_bytes
+        if metadata:
+            self.check(key, data, metadata)
+            size += len(metadata)
         if not key_bytes or key_bytes > _KEY_CHARACTERS or size > self._max_record_bytes:
             self.check(key, data)
         page = self._page
@@ -93,7 +101,11 @@ class Inbox:
         delivery._ticket = ticket = number or next(self._tickets)
         if on_delivery is not None:
             page.ledger.callbacks[ticket] = [functools.partial(on_delivery, delivery)]
-        entry = (ticket, encoded, _pack_header(key_bytes, data_bytes) + encoded + data, bookmark)
+        if metadata:
+            frame = frame_with_metadata(encoded, data, metadata)
+        else:
+            frame = _pack_header(0, key_bytes, data_bytes) + encoded + data
+        entry = (ticket, encoded, frame, bookmark)
         try:
             page.size = page_size
             entries.append(entry)
@@ -104,10 +116,10 @@ class Inbox:
             raise
         if page.is_sealed and _SEAL in entries[: entries.index(entry)]:
             self._check_open()
-            return self.offer(key, data, on_delivery, number, bookmark)
+            return self.offer(key, data, metadata, on_delivery, number, bookmark)
         return delivery
 
-    def check(self, key: str, data: Data) -> bytes:
+    def check(self, key: str, data: Data, metadata: bytes = b"") -> bytes:
         """Refuses a bad record. Returns the data as bytes."""
         if not isinstance(key, str):
             raise TypeError(f"partition_key must be a str, not {type(key).__name__}")
@@ -116,10 +128,18 @@ class Inbox:
         if not isinstance(data, (bytes, str, bytearray, memoryview)):
             raise TypeError(f"data must be bytes or a str, not {type(data).__name__}")
         data = data.encode() if isinstance(data, str) else bytes(data)
-        size = len(key.encode()) + len(data)
+        size = len(key.encode()) + len(data) + len(metadata)
         if size > self._max_record_bytes:
+            parts = "key and headers" if metadata else "key"
             raise ValueError(
-                f"the record has {size:,} bytes with its key; the stream takes at most {self._max_record_bytes:,}"
+                f"the record has {size:,} bytes with its {parts}; the stream takes at most {self._max_record_bytes:,}"
+            )
+        # An older node would drop the metadata, and acknowledge the record.
+        if metadata and not self._takes_metadata:
+            raise BraidError(
+                "headers and the producer's time need feature level 21: upgrade all nodes, "
+                "run `braid cluster upgrade --finalize`, and open the producer again",
+                reason="UNSUPPORTED",
             )
         return data
 

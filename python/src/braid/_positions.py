@@ -12,7 +12,7 @@ from typing import Literal, Union
 
 from braid._descriptions import Shard
 from braid._errors import NotFoundError
-from braid._records import EPOCH
+from braid._metadata import EPOCH
 from braid._sequence import position_after, position_before
 from braid._tasks import map_concurrently
 from braid._transport import Transport

@@ -15,14 +15,16 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import NamedTuple
 
-from braid import _exit, _portal
+from braid import _exit, _metadata, _portal
 from braid._delivery import Ack, Delivery
 from braid._errors import BraidError, DeliveryError, OutcomeUnknownError, after_unknown_outcome
 from braid._handle import Handle
 from braid._inbox import Data, DeliveryCallback, Inbox
 from braid._lanes import Failures, Lanes, Rules
+from braid._metadata import Headers
 from braid._options import check_callback, check_count, check_range, check_timeout, check_wait
 from braid._positions import list_shard_messages
 from braid._sender import Errors, Sender, Session, Transfer
@@ -78,7 +80,7 @@ class AsyncProducer(Handle):
         self._session = session
         self._options = options
         self._loop = asyncio.get_running_loop()
-        self._inbox = Inbox(self._loop, stream.max_record_bytes, self._linger)
+        self._inbox = Inbox(self._loop, stream, self._linger)
         rules = Rules(options.delivery_timeout, options.max_in_flight, options.retry_unknown)
         self._lanes = Lanes(shards, stream.limits, rules)
         self._sender = Sender(transport, session, self._on_stale_routes)
@@ -104,6 +106,9 @@ class AsyncProducer(Handle):
         data: Data,
         on_delivery: DeliveryCallback | None = None,
         timeout: float | None = None,
+        *,
+        headers: Headers | None = None,
+        producer_time: datetime | None = None,
     ) -> Awaitable[Ack]:
         """Queues a record, and waits only while the buffer is full. A str is stored as UTF-8.
 
@@ -111,15 +116,21 @@ class AsyncProducer(Handle):
 
         Args:
             on_delivery: Gets the record's `Delivery` when that is done. It runs in the event loop, and must not block.
+            headers: A mapping, or (name, value) pairs, whose names may repeat. A str value is stored as UTF-8.
+            producer_time: A time of your choice, with a time zone. It is stored in whole milliseconds.
 
         Raises:
+            BraidError: With the reason "UNSUPPORTED" for headers or a time below feature level 21.
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
         if on_delivery is not None or timeout is not None:
             check_put_options(on_delivery, timeout)
-        if not self._waiting_puts and (delivery := self._inbox.offer(partition_key, data, on_delivery, 0, b"")):
+        metadata = b"" if headers is None and producer_time is None else _metadata.encode(headers, producer_time)
+        if not self._waiting_puts and (
+            delivery := self._inbox.offer(partition_key, data, metadata, on_delivery, 0, b"")
+        ):
             return delivery
-        return await self._enqueue(partition_key, data, on_delivery=on_delivery, timeout=timeout)
+        return await self._enqueue(partition_key, data, metadata=metadata, on_delivery=on_delivery, timeout=timeout)
 
     async def flush(self, timeout: float | None = None) -> None:
         """Waits until all records put so far have an outcome.
@@ -148,21 +159,24 @@ class AsyncProducer(Handle):
         data: Data,
         number: int = 0,
         bookmark: bytes = b"",
+        metadata: bytes = b"",
         *,
         on_delivery: DeliveryCallback | None = None,
         timeout: float | None = None,
     ) -> Delivery:
         """Waits for room. Callers take turns, so concurrent puts keep their order."""
-        if not self._waiting_puts and (delivery := self._inbox.offer(key, data, on_delivery, number, bookmark)):
+        if not self._waiting_puts and (
+            delivery := self._inbox.offer(key, data, metadata, on_delivery, number, bookmark)
+        ):
             return delivery
-        data = self._inbox.check(key, data)
+        data = self._inbox.check(key, data, metadata)
         deadline = None if timeout is None else time.monotonic() + timeout
         self._waiting_puts += 1
         try:
             await self._take_turn(timeout)
             try:
-                while not (delivery := self._inbox.offer(key, data, on_delivery, number, bookmark)):
-                    await self._wait_for_room(len(key.encode()) + len(data), deadline)
+                while not (delivery := self._inbox.offer(key, data, metadata, on_delivery, number, bookmark)):
+                    await self._wait_for_room(len(key.encode()) + len(data) + len(metadata), deadline)
                 return delivery
             finally:
                 self._admission.release()

@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+from braid._metadata import EPOCH, decode_headers, decode_time_ms
 
 
 class Record(NamedTuple):
-    """A stored record. `arrival_ms` is when the shard's leader received it, in milliseconds since the Unix epoch."""
+    """A stored record. `arrival_ms` is when the shard's leader received it, in milliseconds since the Unix epoch.
+
+    Its headers and its producer's time are not among the tuple's five items, so comparisons ignore them.
+    """
 
     partition_key: str
     data: bytes
@@ -25,9 +28,54 @@ class Record(NamedTuple):
         """`arrival_ms` in UTC."""
         return EPOCH + timedelta(milliseconds=self.arrival_ms)
 
+    @property
+    def headers(self) -> list[tuple[str, bytes]]:
+        """Names and values, in the producer's order. A name may repeat."""
+        return decode_headers(_metadata(self))
+
+    def header(self, name: str) -> bytes | None:
+        """The value of the last header with this name."""
+        return dict(self.headers).get(name)
+
+    @property
+    def producer_time_ms(self) -> int | None:
+        """The time that the producer gave the record, in milliseconds since the Unix epoch."""
+        return decode_time_ms(_metadata(self))
+
+    @property
+    def producer_time(self) -> datetime | None:
+        """`producer_time_ms` in UTC."""
+        time_ms = self.producer_time_ms
+        return None if time_ms is None else EPOCH + timedelta(milliseconds=time_ms)
+
     def json(self) -> Any:
         """Parses the data as JSON."""
         return json.loads(self.data)
+
+
+class _RecordWithMetadata(Record):
+    """Keeps the encoded metadata in an attribute, because programs unpack a record into five names."""
+
+    _metadata = b""
+
+    def _replace(self, **changes: Any) -> Record:  # type: ignore[override]
+        return with_metadata(Record(*self)._replace(**changes), self._metadata)
+
+    def __repr__(self) -> str:
+        fields = repr(Record(*self)).removesuffix(")")
+        return f"{fields}, headers={self.headers!r}, producer_time_ms={self.producer_time_ms!r})"
+
+
+def with_metadata(record: Record, metadata: bytes) -> Record:
+    if not metadata:
+        return record
+    extended = tuple.__new__(_RecordWithMetadata, record)
+    extended._metadata = metadata
+    return extended
+
+
+def _metadata(record: Record) -> bytes:
+    return record._metadata if isinstance(record, _RecordWithMetadata) else b""
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,10 @@ _TICKET, _KEY, _FRAME, _BOOKMARK = map(itemgetter, range(4))
 
 
 class Run:
-    """Consecutive records of one lane, at least one. Sizes are those of keys and data, as the stream's limits count."""
+    """Consecutive records of one lane, at least one.
+
+    Sizes are those of keys, data and metadata, as the stream's limits count, and 2 bytes for the length of metadata.
+    """
 
     def __init__(self, entries: list[Entry], ledger: Ledger, queued_at: float, size: int | None = None) -> None:
         self.entries = entries

@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Callable
 
-from braid import _slices
+from braid import _metadata, _slices
 from braid._delivery import Ack, Acks
 from braid._errors import BraidError, OutcomeUnknownError, after_unknown_outcome, record_error
 from braid._lanes import Call
@@ -245,7 +245,9 @@ def _to_put_records(slices: v1.AppendSlicesRequest) -> v1.PutRecordsRequest:
     request = v1.PutRecordsRequest(stream_name=slices.stream_name, keep_order=True)
     if slices.HasField("producer"):
         request.producer.CopyFrom(slices.producer)
-    keys, data = _slices.split(b"".join(part.records for part in slices.slices))
-    for key, value, number, bookmark in itertools.zip_longest(keys, data, slices.numbers, slices.bookmarks):
-        request.records.add(partition_key=key, data=value, number=number, bookmark=bookmark)
+    keys, data, metadata = _slices.split(b"".join(part.records for part in slices.slices))
+    records = itertools.zip_longest(keys, data, slices.numbers, slices.bookmarks)
+    for index, (key, value, number, bookmark) in enumerate(records):
+        message = _metadata.to_message(metadata.get(index, b""))
+        request.records.add(partition_key=key, data=value, number=number, bookmark=bookmark, metadata=message)
     return request

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
-from braid import _slices
+from braid import _metadata, _slices
 from braid._errors import BraidError
 from braid._log import log
-from braid._records import Record
+from braid._records import Record, with_metadata
 from braid._sequence import next_offset, position_after, position_before
 from braid._tips import Tip
 from braid._transport import FALLBACK_TIME, Effect, Response, Transport, backoff
@@ -149,6 +149,7 @@ class ShardReader:
             max_bytes=max_bytes,
             reader=self._name,
             accept_encoded=True,
+            accept_metadata=True,
             track_lag=self._tracks_lag,
         )
         response = await self._call(request, v1.FetchRecordsResponse, deadline)
@@ -228,4 +229,5 @@ class ShardReader:
 
 def _record(shard_id: str, record: v1.Record) -> Record:
     arrival_ms = record.approximate_arrival_timestamp_ms
-    return Record(record.partition_key, record.data, shard_id, record.sequence_number, arrival_ms)
+    plain = Record(record.partition_key, record.data, shard_id, record.sequence_number, arrival_ms)
+    return with_metadata(plain, _metadata.from_message(record.metadata)) if record.HasField("metadata") else plain

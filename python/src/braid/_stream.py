@@ -23,8 +23,7 @@ from braid._errors import (
 )
 from braid._group import AsyncGroupConsumer, GroupOptions
 from braid._handle import opens
-from braid._import import Import, ImportSummary
-from braid._inbox import Data
+from braid._import import Import, ImportSummary, InputRecord, check_input
 from braid._options import check_count, check_name, check_range
 from braid._positions import Start, beginnings, list_shard_messages, list_shards, resolve, starting_position
 from braid._producer import AsyncProducer, ProducerOptions
@@ -39,7 +38,7 @@ if TYPE_CHECKING:
     import pandas
     import pyarrow
 
-Input = Union[Iterable[tuple[str, Data]], AsyncIterable[tuple[str, Data]]]
+Input = Union[Iterable[InputRecord], AsyncIterable[InputRecord]]
 
 _SHARDS_MAX = 10_000
 _BATCH_RECORDS_MAX = 10_000
@@ -106,6 +105,8 @@ class AsyncStream:
         """Stores each (partition key, data) pair once, however often the program is killed and run again.
 
         A rerun must yield the same records in the same order, and may add more. It skips those that are stored.
+        A record may also be (key, data, headers) or (key, data, headers, producer_time), as for `put`. Those two
+        may differ in a rerun.
 
         Args:
             producer: The producer's name. Opening it fences earlier runs.
@@ -121,8 +122,8 @@ class AsyncStream:
         try:
             async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
                 resumed = Import(writer._session, input_number)
-                async for partition_key, data in _iterate(records):
-                    for entry in resumed.push(partition_key, writer._inbox.check(partition_key, data)):
+                async for record in _iterate(records):
+                    for entry in resumed.push(*check_input(writer._inbox, record)):
                         await writer._enqueue(*entry)
                 summary = resumed.finish()
         except BraidError:
@@ -200,11 +201,18 @@ class AsyncStream:
         return await AsyncGroupConsumer.join(self._transport, request, max_batch_records, options)
 
     async def to_arrow(
-        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30, fields: bool = False
+        self,
+        since: Start = "earliest",
+        until: Start = "latest",
+        *,
+        max_bytes: int = 1 << 30,
+        fields: bool = False,
+        metadata: bool = False,
     ) -> pyarrow.Table:
         """Returns the records that arrived at or after `since` and before `until`, each partition key's in order.
 
         With `fields`, the table has the typed columns of `braid sql`, which must be on PATH.
+        With `metadata`, it has two more columns at its end: the records' headers and their producer's time.
 
         Raises:
             BraidError: With the reason "LIMIT_EXCEEDED" if the table would be larger than `max_bytes`.
@@ -218,14 +226,20 @@ class AsyncStream:
         if fields:
             from braid._fields import read_fields
 
-            return await read_fields(self._transport.settings, self.name, *bounds, max_bytes)
-        return await read_table(self._transport, self.name, ranges, max_bytes)
+            return await read_fields(self._transport.settings, self.name, *bounds, max_bytes, metadata=metadata)
+        return await read_table(self._transport, self.name, ranges, max_bytes, metadata=metadata)
 
     async def to_pandas(
-        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30, fields: bool = False
+        self,
+        since: Start = "earliest",
+        until: Start = "latest",
+        *,
+        max_bytes: int = 1 << 30,
+        fields: bool = False,
+        metadata: bool = False,
     ) -> pandas.DataFrame:
         """Returns the table of `to_arrow` as a DataFrame."""
-        return (await self.to_arrow(since, until, max_bytes=max_bytes, fields=fields)).to_pandas()
+        return (await self.to_arrow(since, until, max_bytes=max_bytes, fields=fields, metadata=metadata)).to_pandas()
 
     async def create(
         self,
@@ -237,10 +251,12 @@ class AsyncStream:
         tags: Mapping[str, str] | None = None,
         exist_ok: bool = False,
         deletion_protection: bool = False,
+        compression: bool | None = None,
     ) -> None:
         """Creates the stream. With `exist_ok`, an existing stream is no error, and keeps its settings.
 
-        `deletion_protection` takes a second call, so it also applies to an existing stream: a retry completes it.
+        `deletion_protection` and `compression` take a further call, so they also apply to an existing stream: a retry
+        completes them. From feature level 21 on, a new stream is compressed by default.
         """
         check_count("shards", shards, 1, _SHARDS_MAX)
         request = v1.CreateStreamRequest(
@@ -261,6 +277,8 @@ class AsyncStream:
         if deletion_protection:
             await self._set_deletion_protection(enabled=True)
         await self._wait_for("ACTIVE")
+        if compression is not None:
+            await self._set_compression(enabled=compression)
 
     async def delete(self, *, missing_ok: bool = False) -> None:
         """Deletes the stream with all its records, and waits until its name is free."""
@@ -284,10 +302,12 @@ class AsyncStream:
         local_retention: timedelta | None = None,
         limits: Limits | None = None,
         deletion_protection: bool | None = None,
+        compression: bool | None = None,
     ) -> None:
         """Changes the given settings. `local_retention` needs an object store.
 
         While `deletion_protection` is on, every call that would delete the stream is refused.
+        `compression` applies to new records, and needs feature level 21.
         """
         request = v1.UpdateStreamRequest(
             stream_name=self.name,
@@ -300,11 +320,24 @@ class AsyncStream:
             request.limits.CopyFrom((await self._describe()).limits)
             request.limits.MergeFrom(request.changed_limits)
         has_settings = any(setting is not None for setting in (retention, local_retention, limits))
-        if has_settings or deletion_protection is None:
+        if has_settings or (deletion_protection is None and compression is None):
             await self._change(request, v1.UpdateStreamResponse)
             await self._check_local_retention(local_retention)
         if deletion_protection is not None:
             await self._set_deletion_protection(enabled=deletion_protection)
+        if compression is not None:
+            await self._set_compression(enabled=compression)
+
+    async def _set_compression(self, *, enabled: bool) -> None:
+        # Below feature level 21 nothing is compressed, and an older node does not know the change.
+        if not (await self._describe()).takes_metadata:
+            if enabled:
+                needs = "compression needs feature level 21: `braid cluster upgrade --finalize` raises it"
+                raise BraidError(f"stream {self.name} has the other settings, but {needs}", reason="UNSUPPORTED")
+            return
+        request = v1.ChangeAttributesRequest(stream_name=self.name, compression=enabled)
+        await self._transport.call(request, v1.ChangeAttributesResponse, Effect.IDEMPOTENT)
+        await self._wait_for("ACTIVE")
 
     async def _set_deletion_protection(self, *, enabled: bool) -> None:
         request = v1.SetDeletionProtectionRequest(stream_name=self.name, enabled=enabled)
@@ -410,7 +443,7 @@ class AsyncStream:
             await asyncio.sleep(_STATUS_POLL_INTERVAL)
 
 
-async def _iterate(records: Input) -> AsyncIterator[tuple[str, Data]]:
+async def _iterate(records: Input) -> AsyncIterator[InputRecord]:
     if isinstance(records, AsyncIterable):
         async for record in records:
             yield record

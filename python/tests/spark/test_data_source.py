@@ -1,6 +1,7 @@
 import json
 import os
 import re
+from datetime import datetime, timezone
 
 import pytest
 from braid.spark import BraidDataSource
@@ -27,6 +28,18 @@ def test_a_batch_read_has_a_partition_for_each_range(spark, cluster, stream):
     for bounds, expected in [({"since": since, "until": until}, range(100, 200)), ({"since": "latest"}, [])]:
         rows = spark.read.format("braid").options(**options(cluster, stream, **bounds)).load().collect()
         assert_once_and_in_order([int(row.data) for row in rows], expected)
+
+
+def test_a_copy_keeps_headers_and_the_producers_time_on_request(spark, cluster, stream, new_stream):
+    time = datetime(2026, 1, 31, tzinfo=timezone.utc)
+    stream.import_records([("key", "1", [("a", b"\xff"), ("a", b"")], time), ("key", "2")], producer="import")
+    frame = spark.read.format("braid").options(**options(cluster, stream, includeMetadata=True)).load()
+    assert frame.toArrow().to_pylist() == stream.to_arrow(metadata=True).to_pylist()
+    copy = new_stream()
+    for more in [{"includeMetadata": True}, {"includeMetadata": True, "producer": "job"}, {}]:
+        frame.write.format("braid").mode("append").options(**options(cluster, copy, **more)).save()
+    source, copied = (found.to_arrow(metadata=True).select(["headers", "producer_time"]) for found in (stream, copy))
+    assert copied.to_pylist() == 2 * source.to_pylist() + 2 * [{"headers": [], "producer_time": None}]
 
 
 def test_a_repeated_batch_write_stores_nothing_twice_under_a_name(spark, cluster, stream):

@@ -18,7 +18,7 @@ from pyspark.sql.datasource import (
 from pyspark.sql.types import StructType
 
 from braid.spark._options import Options
-from braid.spark._read import SCHEMA, BatchReader, RefusedStreamReader, StreamReader
+from braid.spark._read import BatchReader, RefusedStreamReader, StreamReader, stream_schema
 from braid.spark._write import BatchWriter, StreamWriter
 
 __all__ = ["BraidDataSource", "register"]
@@ -37,7 +37,7 @@ class BraidDataSource(DataSource):
         return "braid"
 
     def schema(self) -> StructType:
-        return SCHEMA
+        return stream_schema(metadata=Options(self.options).flag("includeMetadata", default=False))
 
     def reader(self, schema: StructType) -> DataSourceReader:
         return BatchReader(Options(self.options), schema)

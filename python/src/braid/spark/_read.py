@@ -21,17 +21,21 @@ from braid._ranges import ShardRange, plan_time_range, ranges_between, read_rang
 from braid.spark._options import Options
 from braid.v1 import braid_pb2 as v1
 
-SCHEMA = from_arrow_schema(_arrow.SCHEMA)
-
 Offset = dict[str, str]
+
+
+def stream_schema(*, metadata: bool) -> StructType:
+    return from_arrow_schema(_arrow.SCHEMA_WITH_METADATA if metadata else _arrow.SCHEMA)
 
 
 class _RangeReader:
     """What both kinds of read do in a task. Spark pickles it."""
 
     def __init__(self, options: Options, schema: StructType) -> None:
-        if schema.simpleString() != SCHEMA.simpleString():
-            raise ValueError(f"a stream has a fixed schema, {SCHEMA.simpleString()}: parse its data with from_json")
+        self._metadata = options.flag("includeMetadata", default=False)
+        fixed = stream_schema(metadata=self._metadata).simpleString()
+        if schema.simpleString() != fixed:
+            raise ValueError(f"a stream has a fixed schema, {fixed}: parse its data with from_json")
         self._target = options.target()
         self._partition_records = options.count("maxRecordsPerPartition") or 1_000_000
         self._fail_on_data_loss = options.flag("failOnDataLoss", default=True)
@@ -48,7 +52,7 @@ class _RangeReader:
             )
             with closing(iterate(chunks)) as blocking_chunks:
                 for records in blocking_chunks:
-                    yield _arrow.record_batch(wanted.shard_id, records)
+                    yield _arrow.record_batch(wanted.shard_id, records, metadata=self._metadata)
 
     def _partitions(self, ranges: Iterable[ShardRange]) -> list[InputPartition]:
         return [InputPartition(part) for whole in ranges for part in whole.split(self._partition_records)]
