@@ -262,12 +262,16 @@ fn write(
         }
         return Ok(());
     }
+    let metadata = record.metadata.as_deref();
+    let headers = metadata.iter().flat_map(|metadata| &metadata.headers);
     let shown = Shown {
         shard,
         number: SequenceNumber::parse(&record.sequence_number).map_err(|e| Failure::failed(e.to_string()))?,
         arrival_ms: record.approximate_arrival_timestamp_ms,
         key: &record.partition_key,
         data: &record.data,
+        headers: headers.map(|header| (header.name.as_str(), &header.value[..])).collect(),
+        producer_time_ms: metadata.and_then(|metadata| metadata.producer_time_ms),
     };
     match format {
         Format::Json => writeln!(out, "{}", shown.json())?,

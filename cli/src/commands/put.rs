@@ -7,9 +7,10 @@ use std::io::{self, BufReader, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use braid_client::{Client, HashKey, Import, PutRecord, Reason, SequenceNumber};
+use braid_client::{Client, HashKey, Import, Metadata, PutRecord, Reason, SequenceNumber};
 use braid_schema::Declaration;
 use braid_stream::limits::{PUT_RECORDS_MAX, RECORD_BYTES_CEILING};
+use bytes::Bytes;
 use serde_json::json;
 
 use crate::connect::Endpoints;
@@ -19,6 +20,7 @@ use crate::interrupt::{self, unless_interrupted};
 use crate::output::{Format, note, print_json, print_line, progress};
 use crate::records::sender::{DELIVERY_MIN, Guarantee, RecordSender, Tally, watch_throttling};
 use crate::units::size::{bytes_text, parse_bytes};
+use crate::units::time::Moment;
 
 /// An import that ends in an outage does not wait longer for the cluster's id.
 const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,6 +35,7 @@ const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// Examples:
 ///   braid put clicks 'hello' --key me
+///   braid put clicks 'hello' --header source=web --producer-time 2026-01-31T12:00:00Z
 ///   tail -f app.log | braid put logs
 ///   braid put readings --file readings.ndjson --key-field device.id
 ///   braid put orders --file orders.ndjson --key-field customer --producer import-1
@@ -71,6 +74,14 @@ pub struct Args {
     #[arg(long, value_name = "NUMBER", conflicts_with = "chunk_bytes")]
     explicit_hash_key: Option<String>,
 
+    /// A header of every record; repeat it for several. Needs feature level 21
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
+    headers: Vec<(String, String)>,
+
+    /// The producer's time of every record, such as 2026-01-31T12:00:00Z or now. Needs feature level 21
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    producer_time: Option<Moment>,
+
     /// Put all records together or none, and only if this is the sequence number of their shard's last record (or the
     /// shard's starting number): at most 500, of one shard
     #[arg(long, value_name = "NUMBER", requires = "key", conflicts_with_all = ["chunk_bytes", "retry_unknown", "producer"])]
@@ -103,10 +114,7 @@ const OTHER_INPUT: &str = "Nothing was put. To continue, give the earlier input 
     A file whose last line may be unfinished needs --growing in every run.";
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    let hash = match &args.explicit_hash_key {
-        Some(text) => Some(HashKey::parse(text).map_err(|e| Failure::usage(format!("--explicit-hash-key: {e}")))?),
-        None => None,
-    };
+    let template = Template::from_args(&args)?;
     // Open the input first: a missing file should be reported at once.
     if args.guarantee.producer.is_some() && args.data.is_some() {
         return Err(Failure::usage("--producer is for lines and files: it continues them after a crash"));
@@ -126,8 +134,9 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         ))
         .hint("To put the lines as they are: --format lines"));
     }
+    template.check_supported(&client, &args.stream).await?;
     if let Some(after) = &args.after {
-        return append(&client, &args.stream, reader, hash, after, format).await;
+        return append(&client, &args.stream, reader, &template, after, format).await;
     }
     let bar = progress(bytes);
     let _throttling = watch_throttling(&client, &args.stream, &bar);
@@ -142,7 +151,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let headers = HeaderCheck::new(&client, &args.stream);
     let started = Instant::now();
     let (stopped, interrupted) = tokio::select! {
-        result = put_all(reader, hash, &headers, &mut sender, import.as_mut()) => (result.err(), false),
+        result = put_all(reader, &template, &headers, &mut sender, import.as_mut()) => (result.err(), false),
         () = interrupt::interrupted() => (Some(interrupt::failure("interrupted: what follows was not put")), true),
     };
     let mut tally = sender.finish(interrupted).await?;
@@ -161,6 +170,50 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         (Err(refused), Some(failure)) if interrupted => Err(failure.and(&refused)),
         (Err(refused), Some(failure)) => Err(refused.and(&failure)),
         (verdict, None) => verdict,
+    }
+}
+
+/// What all records of the command have in common.
+struct Template {
+    hash: Option<HashKey>,
+    metadata: Metadata,
+}
+
+impl Template {
+    fn from_args(args: &Args) -> Result<Template, Failure> {
+        let hash = args.explicit_hash_key.as_deref().map(HashKey::parse).transpose();
+        let hash = hash.map_err(|e| Failure::usage(format!("--explicit-hash-key: {e}")))?;
+        let mut metadata = Metadata::builder();
+        for (name, value) in &args.headers {
+            metadata = metadata.header(name, value);
+        }
+        if let Some(time) = args.producer_time {
+            metadata = metadata.producer_time_ms(time.unix_ms());
+        }
+        Ok(Template { hash, metadata: metadata.build().map_err(|e| Failure::usage(e.to_string()))? })
+    }
+
+    /// Fails once, before the producer would refuse each record of the input.
+    async fn check_supported(&self, client: &Client, stream: &str) -> Result<(), Failure> {
+        if self.metadata.is_empty() {
+            return Ok(());
+        }
+        if unless_interrupted(async { Ok(client.describe_stream(stream).await?) }).await?.takes_metadata {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Refused, "--header and --producer-time need feature level 21")
+            .hint("Nothing was put. Upgrade all nodes, and run `braid cluster upgrade --finalize`."))
+    }
+
+    fn record(&self, key: String, data: Bytes) -> PutRecord {
+        PutRecord::new(key, data).explicit_hash_key(self.hash).with_metadata(self.metadata.clone())
+    }
+}
+
+fn parse_header(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err("a header is NAME=VALUE, such as source=web".into()),
     }
 }
 
@@ -183,7 +236,7 @@ async fn check_not_restored(client: &Client, stream: &str, cluster: &str) -> Res
 /// Hands over the input's records; with an import, only those that the stream lacks.
 async fn put_all(
     reader: Reader,
-    hash: Option<HashKey>,
+    template: &Template,
     headers: &HeaderCheck<'_>,
     sender: &mut RecordSender,
     mut import: Option<&mut Import>,
@@ -195,7 +248,7 @@ async fn put_all(
         let item = item?;
         headers.check(&item).await?;
         let Item { position, label, key, data } = item;
-        let record = PutRecord::new(key, data).explicit_hash_key(hash);
+        let record = template.record(key, data);
         let Some(import) = &mut import else {
             sender.put_record(label, record).await?;
             continue;
@@ -219,7 +272,7 @@ async fn append(
     client: &Client,
     stream: &str,
     reader: Reader,
-    hash: Option<HashKey>,
+    template: &Template,
     after: &str,
     format: Format,
 ) -> Result<(), Failure> {
@@ -234,7 +287,7 @@ async fn append(
                 bytes_text(RECORD_BYTES_CEILING)
             )));
         }
-        records.push(PutRecord::new(key, data).explicit_hash_key(hash));
+        records.push(template.record(key, data));
         if records.len() > PUT_RECORDS_MAX {
             return Err(Failure::usage(format!("--after: at most {PUT_RECORDS_MAX} records can be put together")));
         }

@@ -279,6 +279,8 @@ fn print(shard: ShardId, records: &[Record], args: &Args, most: u64, format: For
             arrival_ms: unix_ms(record.arrival),
             key: &record.partition_key,
             data: &record.data,
+            headers: record.metadata.headers().collect(),
+            producer_time_ms: record.metadata.producer_time_ms(),
         };
         match format {
             Format::Json => writeln!(out, "{}", shown.json())?,

@@ -1,12 +1,12 @@
 //! How `get` and `tail` print a record.
 //!
-//! Invariant: what is printed for people can't control their terminal: control characters in keys and
-//! data are escaped. JSON keeps every byte: as text if the data is UTF-8, otherwise as base64.
+//! Invariant: what is printed for people can't control their terminal: control characters in keys, headers and
+//! data are escaped. JSON keeps every byte: as text if the data or a header's value is UTF-8, otherwise as base64.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use braid_client::{SequenceNumber, ShardId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::terminal;
 pub use super::terminal::escaped;
@@ -22,6 +22,9 @@ pub struct Shown<'a> {
     pub arrival_ms: u64,
     pub key: &'a str,
     pub data: &'a [u8],
+    /// Only JSON has the headers and the producer's time.
+    pub headers: Vec<(&'a str, &'a [u8])>,
+    pub producer_time_ms: Option<u64>,
 }
 
 impl Shown<'_> {
@@ -55,7 +58,20 @@ impl Shown<'_> {
             Ok(text) => value["data"] = json!(text),
             Err(_) => value["data_base64"] = json!(STANDARD.encode(self.data)),
         }
+        if !self.headers.is_empty() {
+            value["headers"] = self.headers.iter().map(|(name, value)| header_json(name, value)).collect();
+        }
+        if let Some(time_ms) = self.producer_time_ms {
+            value["producer_time_ms"] = json!(time_ms);
+        }
         terminal::json(&value)
+    }
+}
+
+fn header_json(name: &str, value: &[u8]) -> Value {
+    match std::str::from_utf8(value) {
+        Ok(text) => json!({ "name": name, "value": text }),
+        Err(_) => json!({ "name": name, "value_base64": STANDARD.encode(value) }),
     }
 }
 
@@ -66,7 +82,15 @@ mod tests {
 
     fn shown(data: &[u8]) -> Shown<'_> {
         let number = SequenceNumber { created_s: 1, shard_index: 2, offset: Offset(41), arrival_s: 3 };
-        Shown { shard: ShardId(2), number, arrival_ms: 0, key: "k\x1b[2J", data }
+        Shown {
+            shard: ShardId(2),
+            number,
+            arrival_ms: 0,
+            key: "k\x1b[2J",
+            data,
+            headers: Vec::new(),
+            producer_time_ms: None,
+        }
     }
 
     #[test]
@@ -80,5 +104,15 @@ mod tests {
         let parsed = |data: &[u8]| shown(data).json().parse::<serde_json::Value>().unwrap();
         assert_eq!(parsed("ü\n".as_bytes())["data"], "ü\n");
         assert_eq!(parsed(&[0xff, 0])["data_base64"], "/wA=");
+    }
+
+    #[test]
+    fn headers_stay_text_and_appear_only_if_present() {
+        let headers = vec![("a\u{9b}", "\x1b\u{202e}".as_bytes()), ("b", &[0xff][..])];
+        let json = Shown { headers, producer_time_ms: Some(0), ..shown(b"") }.json();
+        let expected = r#""headers":[{"name":"a\u009b","value":"\u001b\u202e"},{"name":"b","value_base64":"/w=="}]"#;
+        assert!(json.contains(expected) && json.contains(r#""producer_time_ms":0"#), "{json}");
+        let plain = shown(b"").json();
+        assert!(!plain.contains("headers") && !plain.contains("producer_time"), "{plain}");
     }
 }

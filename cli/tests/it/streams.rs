@@ -71,6 +71,8 @@ async fn json_is_as_documented() {
         seen += 1;
     }
     assert!(seen >= 12, "only {seen} documents found");
+    let tailed = json(&cluster, &["tail", "clicks", "--key", "traced", "--since", "1h", "--limit", "1"]);
+    assert_eq!(tailed, json(&cluster, &["get", "clicks", "--key", "traced"]));
     let error = braid(&cluster, &["-o", "json", "stream", "describe", "clikcs"]);
     let documented = page.split("```json error").nth(1).and_then(|it| it.split("```").next()).expect("an error");
     let error: Value = serde_json::from_slice(&error.stderr).expect("one JSON document");
@@ -105,6 +107,7 @@ async fn refusals_have_their_code_and_units_as_people_type_them() {
         (&["scale", "demand", "--shards", "6"], 4, &["on-demand mode", "--autoscale MIN..MAX"]),
         (&["shard", "split", "demand", "0"], 4, &["on-demand mode"]),
         (&["shard", "merge", "demand", "0", "1"], 4, &["on-demand mode"]),
+        (&["put", "s", "data", "--header", &format!("{}=1", "n".repeat(256))], 2, &["at most 255"]),
         // Sound arguments, but not possible now.
         (&["node", "remove", "1"], 4, &["node 1"]),
         (&["node", "drain", "1"], 4, &["node 1"]),

@@ -49,6 +49,8 @@ fn text(record: &FailedRecord) -> Result<String, Failure> {
         arrival_ms: record.arrival_timestamp,
         key: &record.partition_key,
         data: &record.data().unwrap_or_else(|| "<too large: only the source stream has it>".into()),
+        headers: Vec::new(),
+        producer_time_ms: None,
     };
     let mut line = shown.line(false);
     if let Some((end, _)) = line.char_indices().nth(LINE_CHARS_MAX) {
