@@ -21,6 +21,7 @@ mod drops;
 mod first_call;
 mod funnel;
 mod gateway;
+mod headers;
 mod http;
 mod hub;
 mod jobs;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use braid_client::{Ack, Client, Producer, ProducerOptions, PutRecord};
 use tokio::sync::OnceCell;
 
+use crate::headers;
 use crate::refusal::Refusal;
 
 /// After this the connection is closed, and the device sends the message again.
@@ -39,7 +40,8 @@ impl Producers {
         // A leader proposes one entry at a time, so more calls would only make its entries smaller.
         let options = options.max_in_flight_per_group(1).max_buffered_bytes(BUFFERED_BYTES_MAX);
         let open = || Box::pin(self.client.producer(stream, options));
-        let put = slot.get_or_try_init(open).await?.reserve(&record).await.map(|permit| permit.put(record));
+        let producer = slot.get_or_try_init(open).await?;
+        let put = headers::reserve(producer, record).await.map(|(permit, record)| permit.put(record));
         // A stream that is deleted and made again needs a new producer.
         let by_stream = self.by_stream.clone();
         let discard = move |error: braid_client::Error| {

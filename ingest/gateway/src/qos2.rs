@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
+use crate::headers;
 use crate::message::Envelope;
 use crate::producers::{BUFFERED_BYTES_MAX, DELIVERY_TIMEOUT};
 use crate::refusal::Refusal;
@@ -258,7 +259,7 @@ async fn write_in_order(producer: Producer, mut queue: mpsc::UnboundedReceiver<Q
         if !is_saved {
             continue;
         }
-        let Ok(permit) = producer.reserve(&record).await else { break };
+        let Ok((permit, record)) = headers::reserve(&producer, record).await else { break };
         let put = permit.put(record);
         let failure = failure.clone();
         let receipt = async move {

@@ -29,7 +29,7 @@ use crate::principal::Principal;
 use crate::qos2::Staged;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
-use crate::{jobs, retained, set_aside, stored};
+use crate::{headers, jobs, retained, set_aside, stored};
 
 pub type Receipt = BoxFuture<'static, Result<(), Refusal>>;
 
@@ -278,7 +278,7 @@ impl Route {
         let (effects, mut failures) = rule.evaluate(input);
         let mut receipts = Vec::new();
         for (action, effect) in effects {
-            let submitted = self.write(effect, self.path_to(&rule.name, action)).await;
+            let submitted = self.write(effect, message, self.path_to(&rule.name, action)).await;
             receipts.push((action, submitted));
         }
         // Error actions run after the commit, and so at least once.
@@ -301,7 +301,7 @@ impl Route {
         let input = self.input(message);
         let mut report = rule.report(&input, failures);
         if let Some(effect) = rule.error_effect(&input, &report) {
-            match async { self.write(effect.map_err(Refusal::Invalid)?, String::new()).await?.await }.await {
+            match async { self.write(effect.map_err(Refusal::Invalid)?, message, String::new()).await?.await }.await {
                 Err(refusal) if !self.is_retried(&refusal) => report["errorActionFailure"] = refusal.to_string().into(),
                 result => return result,
             }
@@ -320,12 +320,16 @@ impl Route {
         self.staged.as_ref().map(|_| format!("{}{rule}/{action}/", self.path)).unwrap_or_default()
     }
 
-    async fn write(&self, effect: Effect, path: String) -> Result<Receipt, Refusal> {
+    async fn write(&self, effect: Effect, message: &Message, path: String) -> Result<Receipt, Refusal> {
         match effect {
-            Effect::Append { stream, key, data } => match (&self.staged, PutRecord::new(key, data)) {
-                (Some(staged), record) => Box::pin(staged.append(&self.gateway.writers, path, &stream, record)).await,
-                (None, record) => Ok(self.gateway.producers.append(&stream, record).await?.map_ok(drop).boxed()),
-            },
+            Effect::Append { stream, key, data } => {
+                let metadata = headers::from_message(message, &data);
+                let record = PutRecord::new(key, data).with_metadata(metadata);
+                match &self.staged {
+                    Some(staged) => Box::pin(staged.append(&self.gateway.writers, path, &stream, record)).await,
+                    None => Ok(self.gateway.producers.append(&stream, record).await?.map_ok(drop).boxed()),
+                }
+            }
             Effect::Republish { topic, data } => {
                 access::authorize_republish(&topic)?;
                 Route { path, ..self.next_hop()? }.submit(Message::new(topic, data)).await

@@ -220,6 +220,22 @@ def messages_cross_gateways_with_their_properties():
     equal(speaker.next().payload, b"reply")
 
 
+def properties_become_headers_and_never_cost_the_message():
+    rule("traced", "SELECT * FROM 'traced/+'")
+    run("braid stream update traced --max-record-bytes 4KiB")
+    device = thing("tracer", port=second.mqtt)
+    few, many = [("traceparent", "00-ab"), ("k", "1"), ("k", "é")], [(f"n{index}", "") for index in range(70)]
+    for qos in 1, 2:
+        for user in few, [("n" * 256, ""), *many], [("large", "x" * 5000)]:
+            sent = properties(PacketTypes.PUBLISH, UserProperty=user, ContentType="text/plain")
+            equal(device.publish("traced/tracer", "text", qos, properties=sent), "Success")
+    records = [json.loads(line) for line in run("braid get traced -o json").splitlines()]
+    headers = [[(header["name"], header["value"]) for header in record.get("headers", [])] for record in records]
+    equal(headers, 2 * [[*few, ("content-type", "text/plain")], many[:64], []])
+    equal(second.find_metric('headers_left_out_total{reason="limit"}')[1], "16")
+    equal(second.find_metric('headers_left_out_total{reason="record_size"}')[1], "4")
+
+
 def retained_messages_are_kept_within_a_quota():
     lamp = thing("lamp", port=second.mqtt)
     for topic in "room/lamp", "room/lamp/a", "room/lamp/b":
@@ -559,6 +575,7 @@ TOGETHER = [
     only_a_policy_reaches_a_rule_outside_its_from,
     a_policy_replaces_the_default_at_once,
     messages_cross_gateways_with_their_properties,
+    properties_become_headers_and_never_cost_the_message,
     retained_messages_are_kept_within_a_quota,
     a_session_resumes_on_another_gateway,
     a_slow_subscriber_loses_nothing,
