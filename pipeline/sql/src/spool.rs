@@ -13,8 +13,8 @@ use braid_env::time::unix_ms;
 use braid_schema::shape::{FieldBudget, Key, Kind, Shape, find};
 use braid_schema::{Decoder, Type};
 use indexmap::IndexMap;
-use serde::Deserializer;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserializer, Serializer};
 use serde_json::value::RawValue;
 
 use crate::Error;
@@ -32,11 +32,20 @@ pub enum Attribute {
     SequenceNumber,
     Arrival,
     Data,
+    Headers,
+    ProducerTime,
 }
 
 impl Attribute {
-    pub const ALL: [Attribute; 5] =
-        [Attribute::Key, Attribute::Shard, Attribute::SequenceNumber, Attribute::Arrival, Attribute::Data];
+    pub const ALL: [Attribute; 7] = [
+        Attribute::Key,
+        Attribute::Shard,
+        Attribute::SequenceNumber,
+        Attribute::Arrival,
+        Attribute::Data,
+        Attribute::Headers,
+        Attribute::ProducerTime,
+    ];
 
     /// Its column's name, its key in a line, and its type there.
     pub fn definition(self) -> (&'static str, &'static str, &'static str) {
@@ -46,7 +55,14 @@ impl Attribute {
             Attribute::SequenceNumber => ("_sequence_number", "n", "VARCHAR"),
             Attribute::Arrival => ("_arrival", "t", "BIGINT"),
             Attribute::Data => ("_data", "d", "VARCHAR"),
+            Attribute::Headers => ("_headers", "h", "MAP(VARCHAR, VARCHAR)"),
+            Attribute::ProducerTime => ("_producer_time", "p", "BIGINT"),
         }
+    }
+
+    /// Whether a field of the same name takes its place. Released versions gave these names to fields.
+    pub fn yields_to_field(self) -> bool {
+        matches!(self, Attribute::Headers | Attribute::ProducerTime)
     }
 
     /// The columns of the view. The shard is always there, because a table needs a column.
@@ -57,10 +73,15 @@ impl Attribute {
             .collect()
     }
 
-    /// `*` leaves out the data, which would double the work.
+    /// `*` leaves out the data, which would double the work. It also keeps the columns that it had in released versions.
     fn is_read(self, projection: &Projection) -> bool {
         let name = self.definition().0;
-        if self == Attribute::Data { projection.names(name) } else { projection.includes(name) }
+        match self {
+            Attribute::Data | Attribute::Headers | Attribute::ProducerTime => projection.names(name),
+            Attribute::Key | Attribute::Shard | Attribute::SequenceNumber | Attribute::Arrival => {
+                projection.includes(name)
+            }
+        }
     }
 
     fn write(self, record: &RecordRef<'_>, line: &mut Vec<u8>) {
@@ -71,6 +92,12 @@ impl Attribute {
             Attribute::SequenceNumber => write!(line, "\"{}\"", record.sequence_number).map_err(serde_json::Error::io),
             Attribute::Arrival => serde_json::to_writer(line, &unix_ms(record.arrival)),
             Attribute::Data => serde_json::to_writer(line, &String::from_utf8_lossy(record.data)),
+            Attribute::Headers => {
+                // A map has each name once, so the last value wins.
+                let headers = record.metadata.headers().map(|(name, value)| (name, String::from_utf8_lossy(value)));
+                serde_json::Serializer::new(line).collect_map(IndexMap::<_, _>::from_iter(headers))
+            }
+            Attribute::ProducerTime => serde_json::to_writer(line, &record.metadata.producer_time_ms()),
         };
         written.expect("a vector grows");
     }

@@ -94,7 +94,11 @@ impl Table {
             if projection.hides_attribute(name) && !self.contents.fields.is_empty() {
                 continue;
             }
-            let is_time = attribute == Attribute::Arrival;
+            if attribute.yields_to_field() && self.contents.fields.keys().any(|field| field.eq_ignore_ascii_case(name))
+            {
+                continue;
+            }
+            let is_time = matches!(attribute, Attribute::Arrival | Attribute::ProducerTime);
             add(
                 name,
                 key,
@@ -185,7 +189,8 @@ impl Table {
     /// A name that is taken gets `_1`, `_2`, ….
     fn columns(&self) -> Vec<Column<'_>> {
         let fields = &self.contents.fields;
-        let mut taken: HashSet<String> = Attribute::ALL.map(|attribute| attribute.definition().0.to_owned()).into();
+        let reserved = Attribute::ALL.into_iter().filter(|attribute| !attribute.yields_to_field());
+        let mut taken: HashSet<String> = reserved.map(|attribute| attribute.definition().0.to_owned()).collect();
         taken.insert(String::new());
         let in_records: HashSet<String> = fields.keys().map(|name| name.to_ascii_lowercase()).collect();
         let needed = fields.iter().filter_map(|(name, field)| Some((name, field.key.as_deref()?, field)));

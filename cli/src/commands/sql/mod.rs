@@ -32,8 +32,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Run a SQL query over streams and local files
 ///
 /// Each stream is a table. Its columns are the fields of its JSON records, and _key, _shard, _sequence_number and
-/// _arrival; _data is the whole record as text. Put a name such as "page-views" in double quotes. The dialect is
-/// DuckDB's. Records that are not JSON objects, and values that don't fit their column, are counted on stderr.
+/// _arrival; _data is the whole record as text, _headers a map of its headers, and _producer_time its producer's
+/// time. Put a name such as "page-views" in double quotes. The dialect is DuckDB's. Records that are not JSON
+/// objects, and values that don't fit their column, are counted on stderr.
 ///
 /// Examples:
 ///   braid sql "SELECT device, avg(temp) FROM sensors GROUP BY 1" --since 1h

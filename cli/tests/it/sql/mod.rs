@@ -212,6 +212,14 @@ async fn what_does_not_fit_is_counted_and_what_is_unusual_is_kept() {
     assert_fails(&scene.sql("SELECT t FROM names", &["--strict"]), 1, r#""T" of 1 of 1 records is the column "T_1""#);
     assert_eq!(stdout(&scene.sql("SELECT T_1, e FROM names", &[])), "T_1  e\n  2  \\u{1b}[2J\n");
 
+    let put = ["put", "names", "{}", "--header=a=1", "--header=A=é", "--header=a=2", "--producer-time=2026-01-31"];
+    stdout(&scene.cluster.braid(&put).output().unwrap());
+    let query = "SELECT _headers, _headers['a'] AS a, _producer_time AS time FROM names ORDER BY _sequence_number";
+    let traced = json!({"_headers": {"a": "2", "A": "é"}, "a": "2", "time": "2026-01-31 00:00:00+00"});
+    assert_eq!(scene.rows(query, &[]), json!([{"_headers": {}, "a": null, "time": null}, traced]));
+    scene.put("names", &[r#"{"_headers":7}"#]).await;
+    assert_eq!(scene.rows("SELECT max(_headers) AS field FROM names", &[]), json!([{"field": 7}]));
+
     let wide = Value::from_iter((0..1_001).map(|index| (format!("f{index}"), index))).to_string();
     scene.create("truncated", 1, &[&wide[..wide.len() - 1], r#"{"T":0,"#, r#"{"t":1}"#, r#"{"T":2}"#]).await;
     let (rows, _) = scene.json("SELECT * EXCLUDE (_key, _shard, _sequence_number, _arrival) FROM truncated", &[]);
