@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use braid_client::SequenceNumber;
+use braid_client::{Metadata, SequenceNumber};
 use braid_pipeline::PendingBatch;
 use bytes::Bytes;
 
@@ -45,6 +45,8 @@ pub struct Row {
     pub offset: u64,
     pub arrival_ms: u64,
     pub partition_key: String,
+    /// The source record's headers and its producer's time. All rows of a record share them.
+    pub metadata: Metadata,
     /// What to write.
     pub data: Bytes,
     /// The data before the transforms.

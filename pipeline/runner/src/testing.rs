@@ -39,6 +39,7 @@ pub fn batch(first: u64, records: impl IntoIterator<Item = impl Into<Bytes>>) ->
         offset,
         arrival_ms: ARRIVAL_MS,
         partition_key: "k".into(),
+        metadata: Default::default(),
         source: data.clone(),
         data,
         partition_values: Vec::new(),

@@ -33,7 +33,8 @@ pub struct Failure {
     pub partition_key: String,
     /// Base64. `None` if it is too large for the error stream: then a replay reads it from the source.
     pub raw_data: Option<String>,
-    /// What the step adds, such as `esIndexName`; and `jqOutputs`, by which a replay finds `output` again.
+    /// What the step adds, such as `esIndexName`; `jqOutputs`, by which a replay finds `output` again; and the record's
+    /// [headers and producer's time](crate::metadata).
     #[serde(flatten)]
     #[cfg_attr(feature = "typescript", ts(skip))]
     pub details: BTreeMap<String, serde_json::Value>,

@@ -20,6 +20,7 @@ mod iceberg;
 mod kind;
 pub mod limits;
 mod location;
+pub mod metadata;
 pub mod pattern;
 mod postgres;
 pub mod prefix;

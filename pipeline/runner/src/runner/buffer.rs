@@ -143,7 +143,8 @@ impl<'a> Buffer<'a> {
     /// An estimate of the memory that a record needs.
     pub fn cost(&self, record: &Record) -> u64 {
         let (rows, copied) = self.input.split.as_ref().map_or((1, 0), |splitter| splitter.measure(&record.data));
-        record.data.len() as u64 + copied + rows * (RECORD_OVERHEAD_BYTES + record.partition_key.len() as u64)
+        let shared = record.data.len() + record.metadata.as_bytes().len();
+        shared as u64 + copied + rows * (RECORD_OVERHEAD_BYTES + record.partition_key.len() as u64)
     }
 
     /// When the buffered records must be written. `None` if there are none.

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::{ConsumerOptions, Position, PutRecord, Record, SequenceNumber, ShardId};
 use braid_env::time::{unix_ms, wall_ms};
-use braid_pipeline::Failure;
+use braid_pipeline::{Failure, metadata};
 use bytes::Bytes;
 
 use super::Runner;
@@ -23,6 +23,7 @@ pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
         offset: record.sequence_number.offset.0,
         arrival_ms: unix_ms(record.arrival),
         partition_key: record.partition_key,
+        metadata: record.metadata,
         source: record.data.clone(),
         data: record.data,
         partition_values: Vec::new(),
@@ -42,14 +43,14 @@ pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
 pub async fn from_failures(runner: &Runner, records: Vec<Record>, cut: &mut Cut) -> Result<(), Stall> {
     for record in records {
         let Some((id, failure)) = parse_failure(&runner.resource.uid, &record.data) else { continue };
-        let data = match failure.data() {
-            Some(data) => Some(data.into()),
-            None => read_source(runner, cut.id, id).await?,
-        };
         let by_position = unix_ms(record.arrival) <= runner.pipeline.input.replay_by_position_until_ms;
-        match data {
-            Some(data) => cut.rows.push(replayed_row(id, &failure, record.sequence_number.offset.0, data, by_position)),
-            None => cut.expired += 1,
+        let replayed = |data| replayed_row(id, &failure, record.sequence_number.offset.0, data, by_position);
+        if let Some(data) = failure.data() {
+            cut.rows.push(replayed(data.into()));
+        } else if let Some(source) = read_source(runner, cut.id, id).await? {
+            cut.rows.push(Row { metadata: source.metadata, ..replayed(source.data) });
+        } else {
+            cut.expired += 1;
         }
     }
     Ok(())
@@ -91,7 +92,7 @@ pub fn without_failed(rows: Vec<Row>, failed: &Failures) -> Vec<Row> {
 }
 
 /// Reads a record that was too large for the error stream. `None` if it has expired.
-async fn read_source(runner: &Runner, batch: BatchId, id: RowId) -> Result<Option<Bytes>, Stall> {
+async fn read_source(runner: &Runner, batch: BatchId, id: RowId) -> Result<Option<Row>, Stall> {
     let (source, shard) = (runner.client.stream(&runner.resource.source), ShardId(id.sequence_number.shard_index));
     if source.shards().await?.iter().all(|listed| listed.id != shard) {
         return Ok(None);
@@ -102,7 +103,7 @@ async fn read_source(runner: &Runner, batch: BatchId, id: RowId) -> Result<Optio
     let records = consumer.next().await.transpose()?.map(|read| read.records).unwrap_or_default();
     let mut found = Cut::new(batch, 0);
     from_source(&runner.pipeline, records, &mut found);
-    Ok(found.rows.into_iter().find(|row| row.id == id.record()).map(|row| row.data))
+    Ok(found.rows.into_iter().find(|row| row.id == id.record()))
 }
 
 /// `None` if the record is no failure of this resource.
@@ -130,6 +131,7 @@ pub fn to_failures(uid: &str, batch: BatchId, mut rejected: Vec<Rejection>) -> F
 fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Failure) {
     let Rejection { row, step, code, message, attempts, mut details } = rejection;
     details.extend(row.origin.as_ref().and_then(Origin::encode).map(|json| (fanout::KEY.to_owned(), json)));
+    details.extend(metadata::to_json(&row.metadata));
     let failure = Failure {
         resource: uid.to_owned(),
         batch: batch.to_string(),
@@ -150,7 +152,7 @@ fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Failur
     (row.id, failure)
 }
 
-/// A record of an error stream. It leaves out the source's data if that does not fit.
+/// A record of an error stream. It leaves out the source's data and headers if they don't fit.
 pub fn error_record(failure: &Failure, record_bytes_max: u64) -> PutRecord {
     let fits = |json: &Vec<u8>| (json.len() + failure.partition_key.len()) as u64 <= record_bytes_max;
     let without_data = |kept_detail: Option<&str>| {
@@ -180,6 +182,7 @@ fn failed_row(id: RowId, failure: &Failure, offset: u64, data: Bytes) -> Row {
         offset,
         arrival_ms,
         partition_key,
+        metadata: metadata::from_json(&failure.details).unwrap_or_default(),
         source: data.clone(),
         data,
         partition_values: Vec::new(),

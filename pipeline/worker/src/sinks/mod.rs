@@ -11,6 +11,7 @@ pub mod postgres;
 pub mod signing;
 #[cfg(test)]
 mod test_servers;
+mod trace;
 pub mod trigger;
 
 pub use braid_runner::sinks::{Claim, Continuation, Prepared, Recovered, Sink, Transaction};

@@ -84,7 +84,8 @@ impl FunctionTransform {
         while !rows.is_empty() {
             let mut bytes = 0;
             let fitting = rows.iter().take_while(|row| {
-                bytes += (row.data.len() + row.partition_key.len() + ENVELOPE_BYTES) as u64;
+                let metadata_bytes = row.metadata.as_bytes().len();
+                bytes += (row.data.len() + row.partition_key.len() + metadata_bytes + ENVELOPE_BYTES) as u64;
                 bytes <= self.spec.batch_bytes()
             });
             let (event_rows, rest) = rows.split_at(fitting.count().max(1));
@@ -151,6 +152,9 @@ impl FunctionTransform {
                     "subsequenceNumber": row.id.sub_sequence,
                     "approximateArrivalTimestamp": row.arrival_ms,
                 });
+                for (key, value) in braid_pipeline::metadata::to_json(&row.metadata) {
+                    record["kinesisRecordMetadata"][key] = value;
+                }
             }
             record
         };

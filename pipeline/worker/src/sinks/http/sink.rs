@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::egress::{CONNECT_TIMEOUT, read_body};
 use crate::sinks::requests::{chunks, excerpt};
 use crate::sinks::signing::Signer;
-use crate::sinks::{Prepared, Sink};
+use crate::sinks::{Prepared, Sink, trace};
 use crate::stall::Stall;
 
 /// In Base64, this stays below the 6 MB that an endpoint on Lambda takes.
@@ -109,7 +109,8 @@ impl HttpSink {
         let (body_id, gzip) = (id.clone(), config.gzip);
         let signer = config.signer.clone();
         let (signature, body) = worker.compute(move || encode(&body_id, &records, gzip, signer.as_ref())).await;
-        let request = worker.egress.http.post(config.url.clone()).headers(config.headers.clone()).headers(signature);
+        let request = worker.egress.http.post(config.url.clone()).headers(trace::headers(rows));
+        let request = request.headers(config.headers.clone()).headers(signature);
         let request = request.header("x-amz-firehose-request-id", &id).timeout(config.timeout).body(body);
         let response = request.send().await.map_err(|error| self.no_response(error))?;
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {

@@ -5,6 +5,7 @@ use std::fmt::{self, Write};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_pipeline::limits::PAYLOAD_BYTES_MAX;
+use braid_pipeline::metadata;
 use braid_stream::ShardId;
 use bytes::Bytes;
 use serde_json::json;
@@ -72,6 +73,9 @@ impl Encoder {
         write!(head, r#""partitionKey":{},"sequenceNumber":"{number}","#, json!(row.partition_key))?;
         if self.sub_sequences {
             write!(head, r#""subSequenceNumber":{},"#, row.id.sub_sequence)?;
+        }
+        for (key, value) in metadata::to_json(&row.metadata) {
+            write!(head, r#""{key}":{value},"#)?;
         }
         write!(head, r#""approximateArrivalTimestamp":{}.{:03},"data":""#, row.arrival_ms / 1000, row.arrival_ms % 1000)
     }

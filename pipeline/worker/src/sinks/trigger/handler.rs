@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use braid_pipeline::Trigger;
 use bytes::Bytes;
+use http::HeaderMap;
 
 use super::webhook::Webhook;
 use crate::context::Context;
@@ -18,8 +19,8 @@ use crate::stall::Stall;
 pub trait Handler: fmt::Display + Send + Sync {
     async fn check(&self) -> Result<(), Stall>;
 
-    /// A `HandlerError` costs the records an attempt. A `Stall` does not.
-    async fn invoke(&self, event: Bytes) -> Result<Result<Bytes, HandlerError>, Stall>;
+    /// A `HandlerError` costs the records an attempt. A `Stall` does not. `trace` has the HTTP headers that continue a trace.
+    async fn invoke(&self, event: Bytes, trace: HeaderMap) -> Result<Result<Bytes, HandlerError>, Stall>;
 }
 
 struct FunctionHandler {
@@ -48,7 +49,7 @@ impl Handler for FunctionHandler {
         self.function.check().await
     }
 
-    async fn invoke(&self, event: Bytes) -> Result<Result<Bytes, HandlerError>, Stall> {
+    async fn invoke(&self, event: Bytes, _trace: HeaderMap) -> Result<Result<Bytes, HandlerError>, Stall> {
         self.function.invoke(&self.arn, event, self.timeout).await
     }
 }

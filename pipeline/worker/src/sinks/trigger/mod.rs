@@ -28,7 +28,7 @@ use self::handler::Handler;
 use self::lane::{Lane, Policy, Retry};
 use self::response::Outcome;
 use self::shards::Shards;
-use super::{Prepared, Sink};
+use super::{Prepared, Sink, trace};
 use crate::batch::{Batch, Row};
 use crate::context::{Context, Worker};
 use crate::stall::Stall;
@@ -113,7 +113,7 @@ impl TriggerSink {
                 lane.reject_too_large(first);
                 continue;
             };
-            let outcome = match self.handler.invoke(event).await? {
+            let outcome = match self.handler.invoke(event, trace::headers(sent.iter().copied())).await? {
                 Ok(_) if self.spec.ignore_item_failures => Outcome::Success,
                 Ok(response) => Outcome::from_response(&response, sent),
                 Err(error) => Outcome::Failure(error),

@@ -91,9 +91,9 @@ impl Handler for Webhook {
         connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map(drop).map_err(|error| self.unreachable(&error))
     }
 
-    async fn invoke(&self, event: Bytes) -> Result<Result<Bytes, HandlerError>, Stall> {
+    async fn invoke(&self, event: Bytes, trace: HeaderMap) -> Result<Result<Bytes, HandlerError>, Stall> {
         let request = self.client.post(self.url.clone()).timeout(self.timeout).headers(self.signature(&event));
-        let request = request.headers(self.headers.clone()).header(CONTENT_LENGTH, event.len());
+        let request = request.headers(trace).headers(self.headers.clone()).header(CONTENT_LENGTH, event.len());
         // A timeout is the handler's fault only if the client got as far as sending the event.
         let sent = Arc::new(AtomicBool::new(false));
         let sending = sent.clone();

@@ -208,3 +208,14 @@ proptest! {
         prop_assert_eq!(items.len(), outcome.stored.len(), "{:?}", outcome.state());
     }
 }
+
+#[tokio::test]
+async fn each_output_keeps_its_records_headers_also_through_a_replay() {
+    let metadata = braid_client::Metadata::builder().header("a", [0xff]).producer_time_ms(5).build().unwrap();
+    let mut rows = testing::batch(0, [r#"["a","B"]"#]).rows;
+    rows[0].metadata = metadata.clone();
+    let mut outcome = Outcome::default();
+    outcome.write(jq(".[]").apply(rows).await.unwrap());
+    outcome.replay(".[] | ascii_downcase", false).await;
+    assert_eq!(Vec::from_iter(outcome.stored.iter().map(|row| &row.metadata)), [&metadata; 2]);
+}

@@ -96,7 +96,7 @@ impl<F: FnMut(&[Record]) -> Reply + Send> Handler for Scripted<F> {
         Ok(())
     }
 
-    async fn invoke(&self, event: Bytes) -> Reply {
+    async fn invoke(&self, event: Bytes, _trace: http::HeaderMap) -> Reply {
         assert!(event.len() as u64 <= PAYLOAD_BYTES_MAX);
         tokio::time::sleep(INVOCATION).await;
         let event: Value = serde_json::from_slice(&event).unwrap();

@@ -61,6 +61,26 @@ async fn a_webhook_gets_lambdas_event_and_the_token() {
 }
 
 #[tokio::test]
+async fn an_event_has_the_headers_and_a_lone_record_continues_its_trace() {
+    let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let (origin, endpoint) = serve(vec![(204, String::new()); 2]).await;
+    let mut batch = batch(0..3);
+    for row in &mut batch.rows {
+        row.metadata =
+            braid_client::Metadata::builder().header("traceparent", parent).producer_time_ms(5).build().unwrap();
+    }
+    sink(&Trigger { batch_size: Some(2), ..webhook(&origin) }).prepare(&batch).await.unwrap();
+
+    let requests = endpoint.requests();
+    assert!(!requests[0].headers().contains_key("traceparent"));
+    assert_eq!(requests[1].headers()["traceparent"], parent);
+    let event: Value = serde_json::from_slice(requests[0].body()).unwrap();
+    let record = &event["Records"][1]["kinesis"];
+    assert_eq!(record["headers"], json!([{ "name": "traceparent", "value": parent }]));
+    assert_eq!(record["producerTimeMs"], 5);
+}
+
+#[tokio::test]
 async fn only_a_response_about_the_records_costs_an_attempt() {
     let stalls = [301, 307, 401, 403, 404, 405, 429, 502, 503, 504];
     let partial = json!({ "batchItemFailures": [{ "itemIdentifier": testing::sequence_number(1).to_string() }] });
