@@ -84,7 +84,7 @@ pub async fn get(State(app): App, User(client): User, Query(OneRecord { stream, 
     let _permit = app.reads.acquire().await.expect("never closed");
     let source = Source::select(client, stream, Some(id.shard().0), Filter::default(), Position::TrimHorizon).await?;
     let missing = || ApiError::new(Cause::NotFound, "there is no such record; retention may have removed it");
-    source.record(id).await?.map(|record| Json(Row::new(&record, usize::MAX))).ok_or_else(missing)
+    source.record(id).await?.map(|record| Json(Row::in_full(&record))).ok_or_else(missing)
 }
 
 pub async fn put(User(client): User, Json(Put { stream, key, data }): Json<Put>) -> Reply<Ack> {

@@ -69,6 +69,17 @@ pub struct Row {
     /// In a list: those of its first row that matches, and how many rows it has.
     fields: Vec<Field>,
     rows: usize,
+    /// Empty in a list.
+    headers: Vec<Header>,
+    producer_time_ms: Option<u64>,
+}
+
+#[derive(Serialize, TS)]
+#[ts(rename = "RecordHeader")]
+pub struct Header {
+    name: String,
+    /// Base64.
+    value: String,
 }
 
 /// How many of the shards that may hold matches were read.
@@ -217,7 +228,15 @@ impl Row {
             fields: Vec::new(),
             rows: 0,
             data: BASE64_STANDARD.encode(&record.data[..record.data.len().min(bytes_max)]),
+            headers: Vec::new(),
+            producer_time_ms: record.metadata.producer_time_ms(),
         }
+    }
+
+    /// With all its data, and with its headers.
+    pub fn in_full(record: &Record) -> Row {
+        let header = |(name, value): (&str, &[u8])| Header { name: name.into(), value: BASE64_STANDARD.encode(value) };
+        Row { headers: record.metadata.headers().map(header).collect(), ..Row::new(record, usize::MAX) }
     }
 }
 

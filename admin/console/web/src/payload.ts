@@ -30,6 +30,13 @@ export function preview(base64: string, size = Infinity): string {
   return text === undefined ? hex(data.subarray(0, 48)) : visible(text);
 }
 
+/** All the bytes on one line: as text, or else in hex. */
+export function wholeValue(base64: string): string {
+  const data = fromBase64(base64);
+  const text = toText(data, true);
+  return text === undefined ? hex(data) : visible(text);
+}
+
 /** Indents JSON token by token, because parsing it would round large numbers. Undefined if it is not JSON. */
 export function indentJson(text: string): Token[] | undefined {
   try {

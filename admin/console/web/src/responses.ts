@@ -279,6 +279,12 @@ export type RecordField = { path: Array<string>,
  */
 text: string, is_number: boolean, };
 
+export type RecordHeader = { name: string,
+/**
+ * Base64.
+ */
+value: string, };
+
 export type Replayed = { failures: number, };
 
 export type Replica = { node: number, zone: string, lag: number | null, voter: boolean, };
@@ -307,7 +313,11 @@ data: string,
 /**
  * In a list: those of its first row that matches, and how many rows it has.
  */
-fields: Array<RecordField>, rows: number, };
+fields: Array<RecordField>, rows: number,
+/**
+ * Empty in a list.
+ */
+headers: Array<RecordHeader>, producer_time_ms: number | null, };
 
 export type Rule = { name: string, sql: string, actions: Array<string>, };
 

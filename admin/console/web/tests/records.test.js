@@ -207,6 +207,14 @@ test("markup in a record, a key, a tag or a link stays text", async () => {
   await cluster.paste(await page.locator("dialog .command code").innerText());
   const stored = await cluster.braid("get", "marked", `--key=-${markup}`, "--raw");
   assert.equal(stored, `${markup}\n && braid stream delete marked`);
+
+  const headers = [`--header=<i>=${markup}`, "--header=a=\u202e", "--header=a=2"];
+  await cluster.braid("put", "marked", "traced", "--key=traced", "--producer-time=2026-01-31", ...headers);
+  await page.goto("/stream/records?stream=marked&key=traced&from=oldest");
+  await page.locator(".records tr", { hasText: "traced" }).getByRole("link").click();
+  await staysText(undefined, "2026-01-31 00:00:00.000 UTC");
+  const cells = await page.locator(".headers td").allTextContents();
+  assert.deepEqual(cells, ["<i>", markup, "a", "\\u202e", "a", "2"]);
 });
 
 test("a malformed link says what is wrong with it", async () => {

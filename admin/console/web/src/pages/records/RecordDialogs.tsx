@@ -1,8 +1,9 @@
 // One record in full, and putting a test record.
 
 import { useState } from "preact/hooks";
-import { change } from "../../api";
+import { change, type RecordHeader } from "../../api";
 import { bytes, timestamp, visible } from "../../format";
+import { wholeValue } from "../../payload";
 import { ON_CHANGE, usePoll } from "../../poll";
 import { links } from "../../router";
 import { braid } from "../../shell";
@@ -10,6 +11,7 @@ import { ActionDialog, Dialog, Field, type Closable } from "../../ui/Dialog";
 import { Loaded } from "../../ui/Loaded";
 import { Facts } from "../../ui/Page";
 import { Payload } from "../../ui/Payload";
+import { Table } from "../../ui/Table";
 
 export function RecordDialog({ stream, id, onClose }: Closable & { stream: string; id: string }) {
   const record = usePoll("record", { stream, id }, ON_CHANGE);
@@ -23,6 +25,7 @@ export function RecordDialog({ stream, id, onClose }: Closable & { stream: strin
               rows={{
                 "Partition key": <code>{visible(row.key)}</code>,
                 Arrived: `${timestamp(row.arrival_ms)} UTC`,
+                "Producer's time": row.producer_time_ms !== null && `${timestamp(row.producer_time_ms)} UTC`,
                 Position: (
                   <a href={links.records(stream, { from: number })}>{`Shard ${row.shard}, offset ${row.offset}`}</a>
                 ),
@@ -31,11 +34,29 @@ export function RecordDialog({ stream, id, onClose }: Closable & { stream: strin
                 Size: bytes(row.bytes),
               }}
             />
+            {row.headers.length > 0 && <Headers headers={row.headers} />}
             <Payload base64={row.data} />
           </>
         )}
       </Loaded>
     </Dialog>
+  );
+}
+
+function Headers({ headers }: { headers: RecordHeader[] }) {
+  return (
+    <Table label="Headers" class="headers" columns={["Header", "Value"]}>
+      {headers.map(({ name, value }, index) => (
+        <tr key={index}>
+          <td>
+            <code>{visible(name)}</code>
+          </td>
+          <td>
+            <code>{wholeValue(value)}</code>
+          </td>
+        </tr>
+      ))}
+    </Table>
   );
 }
 

@@ -10,7 +10,7 @@ import { completions, tokens } from "../../syntax";
 import { namedStreams } from "./Aids";
 
 const COMPLETIONS_MAX = 6;
-const ATTRIBUTES = ["_arrival", "_key", "_shard", "_sequence_number"];
+const ATTRIBUTES = ["_arrival", "_key", "_shard", "_sequence_number", "_headers", "_producer_time"];
 
 interface Props {
   label: string;
