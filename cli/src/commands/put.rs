@@ -35,7 +35,7 @@ const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// Examples:
 ///   braid put clicks 'hello' --key me
-///   braid put clicks 'hello' --header source=web --producer-time 2026-01-31T12:00:00Z
+///   braid put clicks 'hello' --header source=web --producer-time now
 ///   tail -f app.log | braid put logs
 ///   braid put readings --file readings.ndjson --key-field device.id
 ///   braid put orders --file orders.ndjson --key-field customer --producer import-1
