@@ -180,7 +180,7 @@ impl FromStr for Profile {
 impl Plan {
     /// Draws the plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
-        match profile {
+        let mut plan = match profile {
             Profile::Mixed if seed.is_multiple_of(SWARM_EVERY) => Plan::draw_large(seed, Profile::Swarm),
             Profile::Deliveries => Plan::draw_delivery(seed),
             Profile::Mixed | Profile::Small if Rng::of(seed, "has a delivery").chance(DELIVERIES_PER_MILLE) => {
@@ -188,7 +188,11 @@ impl Plan {
             }
             Profile::Mixed | Profile::Small => Plan::draw_small(seed),
             _ => Plan::draw_large(seed, profile),
+        };
+        if !matches!(profile, Profile::Reference | Profile::Idle) {
+            plan.workload.shrink_window(Rng::of(seed, "window").u64());
         }
+        plan
     }
 
     fn draw_large(seed: u64, profile: Profile) -> Plan {
@@ -202,6 +206,7 @@ impl Plan {
         // From a source of its own, so that older seeds still draw the same plans otherwise.
         topology.mixed_timeouts = profile == Profile::Swarm && Rng::of(seed, "timeouts").chance(200);
         topology.read_lease = profile != Profile::Swarm || !Rng::of(seed, "read lease").chance(100);
+        topology.zone_reads = profile != Profile::Swarm || !Rng::of(seed, "zone reads").chance(100);
         if profile == Profile::Swarm {
             topology.spare_delay_ms = *Rng::of(seed, "spare").pick(&[0, 20, 20, 20, 100]).expect("not empty");
         }
@@ -523,6 +528,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         mixed_timeouts: false,
         read_lease: true,
         spare_delay_ms: 20,
+        zone_reads: true,
         segment_bytes: 256 << 10,
         cache_bytes: 1 << 20,
         retention_floor_ms: 10_000,
@@ -551,6 +557,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         mixed_timeouts: false,
         read_lease: true,
         spare_delay_ms: 20,
+        zone_reads: true,
         segment_bytes: rng.skewed(16 << 10..=4 << 20).next_multiple_of(4096),
         cache_bytes: rng.skewed(64 << 10..=16 << 20),
         retention_floor_ms: 10_000,
@@ -592,6 +599,9 @@ impl fmt::Display for Plan {
         }
         if !t.read_lease {
             writeln!(f, "settings  leaders ask a majority before each read")?;
+        }
+        if !t.zone_reads {
+            writeln!(f, "settings  leaders send records to other zones")?;
         }
         if t.spare_delay_ms > 0 {
             writeln!(f, "settings  a spare follower gets entries up to {} ms later", t.spare_delay_ms)?;

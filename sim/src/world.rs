@@ -66,6 +66,9 @@ pub struct Topology {
     /// The nodes' setting. In stored plans without it, no follower waits.
     #[serde(default)]
     pub spare_delay_ms: u64,
+    /// The nodes' setting. In stored plans without it, leaders return all records.
+    #[serde(default)]
+    pub zone_reads: bool,
     /// Size of a log segment.
     pub segment_bytes: u64,
     /// Memory for log entries on each node, in bytes.
@@ -110,6 +113,7 @@ impl Topology {
             mixed_timeouts: false,
             read_lease: true,
             spare_delay_ms: 20,
+            zone_reads: true,
             segment_bytes: 256 << 10,
             cache_bytes: 1 << 20,
             retention_floor_ms: 3_600_000,
@@ -267,6 +271,7 @@ impl World {
             ("spare_delay_ms", &t.spare_delay_ms),
             ("scrub_hours", &1),
             ("read_lease", &if t.read_lease { "on" } else { "off" }),
+            ("zone_reads", &if t.zone_reads { "on" } else { "off" }),
             // Certificates are values here, not files.
             ("insecure", &"on"),
             ("memory_bytes", &"8GiB"),

@@ -300,6 +300,7 @@ impl State {
             encoded: None,
             gap: None,
             missed: missed as u64,
+            omitted: Default::default(),
             continuation_sequence_number: shard.continuation(next),
             // This is at least 1 while records are left, because 0 means the tip.
             millis_behind_latest: left as u64,

@@ -259,6 +259,7 @@ impl Braid for FakeNode {
             records: read.records,
             gap: None,
             missed: read.missed,
+            omitted: Default::default(),
             next_shard_iterator: if read.end_of_shard { String::new() } else { format!("{next}@{shard}@{stream}") },
             millis_behind_latest: read.millis_behind_latest,
             child_shards: read.child_shards,

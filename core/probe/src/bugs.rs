@@ -361,6 +361,12 @@ bugs! {
     // Reading, the API, routing, the client.
     ReadsOnBelief "reads-on-belief" Read "a leader serves reads without confirming that it still leads",
         "reads at a deposed leader that is cut off";
+    BehindIsCaughtUp "behind-is-caught-up" Read
+        "a follower that has not applied the omitted records yet responds without them",
+        "reads at the tip through a node in another zone than the leader's";
+    BehindIsOutOfRange "behind-is-out-of-range" Read
+        "a follower that has not applied the omitted records yet refuses the reader's position",
+        "reads at the tip through a node in another zone than the leader's";
     AnswerCountsForLater "answer-counts-for-later" Read
         "a leader trusts openraft's lease check, which may take an earlier request's response for a later one's",
         "a leader that is paused for seconds with a response in its buffers, and gets a read as soon as it continues";

@@ -25,6 +25,8 @@ pub enum Limit {
     ShortChainExtents,
     /// The same from feature level 16 on.
     LongChainExtents,
+    /// The bytes of omitted records that a leader may be ahead of a subscriber.
+    SubscriptionWindow,
 }
 
 /// Returns `value`, unless the simulator has shrunk the limit.

@@ -133,6 +133,7 @@ marks! {
     LeaseNotEnough "raft.lease_not_enough" Reachable "a read found no valid lease";
     LeaseRevoked "raft.lease_revoked" Reachable "a follower stopped promising leases to a leader whose stream had ended";
     EarlyElection "raft.early_election" Reachable "a follower is about to start a pre-vote before its election timeout";
+    FollowerHurried "raft.follower_hurried" Sometimes "a follower gets entries or the commit index early, because a reader waits there";
     SpareTookOver "raft.spare_took_over" Sometimes "the spare follower acknowledged an entry before the other one";
     LeaseMistaken "raft.lease_mistaken" Reachable "openraft reported a valid lease without answers from a majority";
     PeerRefused "raft.peer_refused" Reachable "a message was refused because of its sender's identity";
@@ -309,6 +310,14 @@ marks! {
     // reading
     ReadFromTrimmed "read.from_trimmed" Sometimes "a read began below the trim horizon";
     ReadOvertakenByTrim "read.overtaken_by_trim" Sometimes "a trim removed records while they were being read";
+    ReadFromOwnReplica "read.from_own_replica" Reachable "a follower reads the records that its leader has omitted";
+    ReadFromNeighbor "read.from_neighbor" Reachable "a node without a replica gets omitted records from one in its zone";
+    ReplicaAwaited "read.replica_awaited" Reachable "a read waits until a follower has applied the omitted records";
+    ReplicaBehind "read.replica_behind" Reachable "a follower has not applied the omitted records in time";
+    OmittedFromLeader "read.omitted_from_leader" Reachable "the leader returns omitted records, because the zone's replica can't";
+    OmittedUnavailable "read.omitted_unavailable" Reachable "no replica returns omitted records, so the read begins again";
+    OmittedEventsMerged "read.omitted_events_merged" Reachable "a node reads the omitted records of several events together";
+    SubscriptionWindowFull "read.subscription_window_full" Sometimes "a leader waits until omitted records have reached their subscriber";
     ReadAgain "read.again" Reachable "damaged data is read a second time";
     PageFull "read.page_full" Reachable "a response has no room for more records";
     PageLate "read.page_late" Sometimes "a response has fewer records than fit, because looking for them takes too long";

@@ -34,7 +34,7 @@ pub struct Fetched {
     pub throttle: Duration,
     /// The leader's time just before it read.
     pub time_ms: u64,
-    /// The client address of the shard's leader, if the call was forwarded to it.
+    /// The client address of the shard's leader, if the call was forwarded to it and this node can't read in its own zone instead.
     pub leader: Option<String>,
 }
 

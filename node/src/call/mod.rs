@@ -17,6 +17,7 @@ mod slices;
 mod storage;
 mod streams;
 mod tables;
+mod zone;
 
 use braid_env::time::Instant;
 
@@ -38,6 +39,7 @@ pub use slices::{Run, Slice, SlicesAppended};
 pub use storage::{GroupStorage, StorageView};
 pub use streams::{Carried, Freshness, NewStream, StreamChange};
 pub use tables::{TableCall, TableReply, TableResult};
+pub use zone::{Delivered, Omission, Omitted};
 
 use crate::access::Principal;
 use crate::memory::{Memory, Unread};
@@ -59,6 +61,8 @@ pub enum Origin {
     Client,
     /// From another node, which took this one for the leader: this node does not forward it again.
     Peer,
+    /// Like `Peer`, from a node that reads the records in its own zone.
+    OtherZone(Omission),
 }
 
 impl Call {
@@ -80,6 +84,6 @@ impl Call {
 
     /// Whether another node forwarded the call.
     pub fn is_forwarded(&self) -> bool {
-        self.origin == Origin::Peer
+        self.origin != Origin::Client
     }
 }

@@ -13,7 +13,7 @@ use braid_stream::producer::{Bookmark, Epoch, Receipt};
 use braid_stream::sequence::SequenceNumber;
 use futures_util::Stream;
 
-use super::{Error, Reader, Reason};
+use super::{Error, Omitted, Reader, Reason};
 use crate::read::StoredRecords;
 
 /// How records are to be appended.
@@ -185,6 +185,8 @@ pub struct Poll<'a> {
 pub struct Read {
     /// In shard order.
     pub records: StoredRecords,
+    /// Between nodes: takes the place of `records`.
+    pub omitted: Option<Omitted>,
     /// The records before them whose loss is accepted.
     pub gap: Option<Range<Offset>>,
     /// The number of records that were passed over: trimmed ones, and those of `gap`.
@@ -210,6 +212,8 @@ pub struct Child {
 pub struct Event {
     /// In shard order; empty in a sign of life.
     pub records: StoredRecords,
+    /// Between nodes: takes the place of `records`.
+    pub omitted: Option<Omitted>,
     /// The records before them whose loss is accepted.
     pub gap: Option<Range<Offset>>,
     /// Resume after this sequence number; `None` while the shard has never had a record.

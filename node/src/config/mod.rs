@@ -152,6 +152,8 @@ pub struct NodeConfig {
     pub election_timeout_max_ms: u64,
     /// Whether leaders answer reads without asking the other replicas, while no other leader can have been elected.
     pub read_lease: bool,
+    /// Whether readers get records from a replica in this node's zone, and not from a leader in another.
+    pub zone_reads: bool,
     /// Size of a log segment.
     pub segment_bytes: u64,
     /// Whether segments and the ballast take their disk space in advance.

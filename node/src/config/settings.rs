@@ -107,6 +107,9 @@ pub const SETTINGS: &[Setting] = &[
         "Whether a leader answers reads alone for a while after a quorum has heard it; off: each read asks a quorum")
         .note("See [clocks](../operate/operations.md#start).")
         .alike(|c| on_or_off(c.read_lease)),
+    setting("zone_reads", SWITCH, Text("on"),
+        "Whether this node reads its clients' records from a replica in its zone; off: it gets them from the leader")
+        .note("See [Zones](../operate/load-balancers.md#zones)."),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment, and of the records in an object"),
     setting("preallocate", SWITCH, Text("on"),

@@ -39,6 +39,7 @@ use crate::memory::Unread;
 use crate::service::{AuthorizationError, Service};
 use crate::wire::FORWARDED;
 use crate::wire::error::{to_detail, to_status};
+use crate::wire::zone::find_omission;
 
 use edge::Deadline;
 pub use edge::EdgeLayer;
@@ -86,6 +87,11 @@ impl Api {
         };
         if request.metadata().contains_key(FORWARDED) && self.service.accepts_legacy_forward(&call.principal) {
             call.origin = Origin::Peer;
+        }
+        if self.origin == Origin::Peer
+            && let Some(omission) = find_omission(request.metadata())
+        {
+            call.origin = Origin::OtherZone(omission);
         }
         if let Some(name) = request.extensions().get::<OtherEnd>().and_then(OtherEnd::node) {
             self.service.cluster.refuse_departed(NodeId(name.node)).map_err(to_status)?;

@@ -311,6 +311,8 @@ async fn answer(
         Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
         Kind::Vouch => vouch::answer(&groups.get(replica.id()).ok_or("the replica is closed")?, &frame.body).await,
         Kind::Verify => for_member(service, frame, service.admin.on_verify(replica.id(), &frame.body)).await,
+        Kind::Omitted => for_member(service, frame, service.reads.zone.on_omitted(&frame.body)).await,
+        Kind::Delivered => for_member(service, frame, service.reads.zone.on_delivered(&frame.body)).await,
         Kind::Marker => for_member(service, frame, service.tiering.on_marker(&frame.body)).await,
         Kind::Balancer => for_member(service, frame, service.balancer.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,

@@ -11,6 +11,7 @@ mod cold;
 pub mod former;
 mod gathered;
 mod lookahead;
+mod omitted;
 pub mod position;
 mod records;
 pub mod subscribe;

@@ -35,8 +35,10 @@ pub const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
 /// An event's size, or up to twice that to end with a slice. Building one blocks a thread, and appends wait behind the events of all subscriptions that catch up. Smaller
 /// events cost more CPU time per record.
-const EVENT_BYTES: u64 = 256 << 10;
-const EVENT_RECORDS: usize = 2_000;
+pub const EVENT_BYTES: u64 = 256 << 10;
+
+/// The most records in an event.
+pub const EVENT_RECORDS: usize = 2_000;
 
 /// How long a subscription waits until it looks for memory again.
 const NO_ROOM: Duration = Duration::from_millis(100);

@@ -33,15 +33,17 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::call::{
-    BalancerView, Begun, CoordinatorCall, CoordinatorReply, Error, Events, ExtentCall, ExtentReply, Fetch, Fetched,
-    GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, Poll, PutOptions, Read, ReaderPlace, Reason, ShardLoads,
-    SlotCall, SlotReply, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
+    BalancerView, Begun, CoordinatorCall, CoordinatorReply, Delivered, Error, Events, ExtentCall, ExtentReply, Fetch,
+    Fetched, GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, Omission, Omitted, Poll, PutOptions, Read,
+    ReaderPlace, Reason, ShardLoads, SlotCall, SlotReply, StreamContents, Subscribe, TableCall, TableReply, Tips,
+    Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links, TooLong, UNKNOWN_FRAME, check_body};
+use crate::read::StoredRecords;
 use crate::replication::CatalogHandle;
 use crate::replication::compare::Comparison;
 use crate::routing::Router;
-use crate::wire::{FORWARDED, compressed, contents, copies, error, fetch, records, report};
+use crate::wire::{FORWARDED, compressed, contents, copies, error, fetch, records, report, zone};
 use channels::{Channels, Place, Port, lost};
 use coalesce::Coalescer;
 use legacy::LegacyNodes;
@@ -104,6 +106,7 @@ pub struct Remote {
     connections: Arc<Connections>,
     place: Place,
     compresses_puts: bool,
+    omission: Option<Omission>,
 }
 
 impl Nodes {
@@ -119,7 +122,7 @@ impl Nodes {
 
     /// The node `node`, which serves other nodes at `address`.
     pub fn at(&self, node: NodeId, address: impl Into<String>) -> Remote {
-        Remote { connections: self.0.clone(), place: (node, address.into()), compresses_puts: false }
+        Remote { connections: self.0.clone(), place: (node, address.into()), compresses_puts: false, omission: None }
     }
 
     /// Whether some of them may be legacy nodes.
@@ -135,6 +138,23 @@ impl Remote {
         Remote { compresses_puts, ..self }
     }
 
+    /// The same node, which is asked to omit the records from its responses to reads.
+    pub fn omitting(&self, omission: Option<Omission>) -> Remote {
+        Remote { omission, ..self.clone() }
+    }
+
+    /// The call to forward, with the time that is left until `deadline`.
+    fn request<T>(&self, message: T, deadline: Option<Instant>) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(deadline) = deadline {
+            request.set_timeout(deadline - Instant::now());
+        }
+        if let Some(omission) = self.omission {
+            zone::add_omission(request.metadata_mut(), omission);
+        }
+        request
+    }
+
     /// Sends `message` to the node's peer port, or to its client port if it is a legacy node.
     async fn call<M: Clone, R, Made>(
         &self,
@@ -148,16 +168,16 @@ impl Remote {
         let Connections { peer_ports, client_ports, legacy, .. } = &*self.connections;
         let node = self.place.0;
         if !legacy.may_exist() {
-            return peer_ports.call(&self.place, |client| make(client, request(message, deadline))).await;
+            return peer_ports.call(&self.place, |client| make(client, self.request(message, deadline))).await;
         }
         if !legacy.contains(node) {
-            match peer_ports.call(&self.place, |client| make(client, request(message.clone(), deadline))).await {
+            match peer_ports.call(&self.place, |client| make(client, self.request(message.clone(), deadline))).await {
                 Err(CallError::Refused(error)) if error.reason == Reason::Unsupported => legacy.insert(node),
                 result => return result,
             }
         }
         let client_port = (node, legacy.address(node).ok_or(CallError::NotSent)?);
-        let mut marked = request(message, deadline);
+        let mut marked = self.request(message, deadline);
         marked.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
         match client_ports.call(&client_port, |client| make(client, marked)).await {
             // The node has been upgraded meanwhile and requires an access key there. The caller's retry goes to the peer port.
@@ -412,6 +432,29 @@ pub fn check_extents_size(bytes: usize) -> Result<(), TooLong> {
     check_body(Kind::Extents, bytes)
 }
 
+/// Asks any replica for the records that its leader has omitted.
+pub async fn ask_omitted(
+    catalog: &CatalogHandle,
+    replica: NodeId,
+    omitted: &Omitted,
+    deadline: Instant,
+) -> Result<StoredRecords, Error> {
+    let body = zone::to_omitted(Some(*omitted));
+    let asked =
+        catalog.links().call(replica, Lane::Reads, omitted.group.0, Kind::Omitted, body, deadline - Instant::now());
+    zone::from_reply(error::from_tables(&asked.await.map_err(Error::lost)?)?)
+}
+
+/// Tells a group's leader how far a subscription with omitted records has got.
+pub async fn report_delivered(
+    catalog: &CatalogHandle,
+    leader: (NodeId, GroupId),
+    delivered: Delivered,
+    deadline: Instant,
+) -> Result<(), CallError> {
+    ask_repeatable(catalog, leader, (Lane::Control, Kind::Delivered), &delivered, deadline).await
+}
+
 /// Asks a node for the object store's marker, or why it can't read it.
 pub async fn ask_marker(
     catalog: &CatalogHandle,
@@ -510,15 +553,6 @@ pub const PLACES_MAX: usize = 5_000;
 
 /// How long a replica may take to note where readers are.
 const READERS_HEARD: Duration = Duration::from_secs(1);
-
-/// The call to forward, with the time that is left until `deadline`.
-fn request<T>(message: T, deadline: Option<Instant>) -> Request<T> {
-    let mut request = Request::new(message);
-    if let Some(deadline) = deadline {
-        request.set_timeout(deadline - Instant::now());
-    }
-    request
-}
 
 #[cfg(test)]
 mod tests {

@@ -441,6 +441,21 @@ impl Router {
         Err(RouteError::NoLeader(group))
     }
 
+    /// The node in this zone that has a replica of a data group, if `leader` is in another zone.
+    pub fn replica_in_zone(&self, group: GroupId, leader: NodeId) -> Option<NodeId> {
+        let me = self.me().ok()?;
+        let placed = self.catalog().ok()?.state(|c| {
+            let zone_of = |node: &NodeId| c.nodes().get(node).map(|node| &node.zone);
+            let is_near = |node: &NodeId| zone_of(node) == zone_of(&me);
+            if is_near(&leader) { None } else { c.groups().get(&group)?.iter().copied().find(is_near) }
+        })?;
+        // While a replica moves within the zone, only the one that votes is sure to have the records.
+        if self.group(group).is_ok_and(|group| group.replica().voters().contains(&me)) {
+            return Some(me);
+        }
+        (placed != me && !self.is_down(placed)).then_some(placed)
+    }
+
     /// The nodes on which the catalog places a data group's replicas.
     fn placement(&self, group: GroupId) -> Vec<NodeId> {
         self.catalog().ok().and_then(|catalog| catalog.state(|c| c.groups().get(&group).cloned())).unwrap_or_default()

@@ -15,6 +15,7 @@ mod metadata;
 pub mod records;
 pub mod report;
 pub mod slices;
+pub mod zone;
 
 use braid_proto::v1;
 use braid_stream::hash::{HashKey, HashRange};

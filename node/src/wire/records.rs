@@ -19,6 +19,7 @@ use tonic::Code;
 
 use super::error::{from_detail, to_detail};
 use super::metadata::{from_metadata, to_metadata};
+use super::zone::{from_omitted, to_omitted};
 use super::{from_range, to_range};
 use crate::call::{Begun, Child, Error, Event, Numbers, OpenedProducer, PutOptions, Read, Verdict};
 use crate::read::{Accepted, Piece, StoredRecord, StoredRecords};
@@ -383,6 +384,7 @@ pub fn to_read(it: Read) -> v1::GetRecordsResponse {
     };
     v1::GetRecordsResponse {
         records: it.records.iter().map(to_stored).collect(),
+        omitted: to_omitted(it.omitted),
         gap: it.gap.map(to_gap),
         missed: it.missed,
         next_shard_iterator: next,
@@ -398,6 +400,7 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
     };
     Ok(Read {
         records: from_all_stored(it.records)?,
+        omitted: from_omitted(&it.omitted)?,
         gap: it.gap.map(from_gap),
         missed: it.missed,
         next,
@@ -438,6 +441,7 @@ impl EventEncoder {
         v1::SubscribeToShardEvent {
             encoded,
             records,
+            omitted: to_omitted(event.omitted),
             gap: event.gap.map(to_gap),
             missed,
             continuation_sequence_number: event.continuation.map(|number| number.to_string()).unwrap_or_default(),
@@ -479,7 +483,8 @@ pub fn from_event(it: v1::SubscribeToShardEvent) -> Result<Event, Error> {
     let ended = it.end_of_shard.then(|| from_children(it.child_shards)).transpose()?;
     let continuation = optional(&it.continuation_sequence_number)?;
     let records = it.encoded.map_or_else(|| from_all_stored(it.records), from_encoded)?;
-    Ok(Event { records, gap: it.gap.map(from_gap), continuation, behind_ms: it.millis_behind_latest, ended })
+    let omitted = from_omitted(&it.omitted)?;
+    Ok(Event { records, omitted, gap: it.gap.map(from_gap), continuation, behind_ms: it.millis_behind_latest, ended })
 }
 
 #[cfg(test)]
@@ -499,7 +504,7 @@ mod tests {
             record: from_record("", offset.to_string().into(), "key".into(), "").unwrap(),
         };
         let records = [(7, 1_999), (8, 1_999), (9, 2_000)].into_iter().map(stored).collect();
-        Event { records, gap: None, continuation: None, behind_ms: 0, ended: None }
+        Event { records, omitted: None, gap: None, continuation: None, behind_ms: 0, ended: None }
     }
 
     /// The leader may know of a split that this node has not heard of.

@@ -1,6 +1,6 @@
 //! Decides which commit index a data group's leader sends to a follower with its entries.
 //!
-//! A follower serves no reads, so nobody waits for it to apply. If it learns the commit index less often, it wakes its state machine
+//! Only readers wait for a follower to apply (`awaited.rs`). If it learns the commit index less often, it wakes its state machine
 //! once for many entries.
 //!
 //! Invariant: an older index is sent only with an entry that is not committed yet. That entry's commit causes another request, so the

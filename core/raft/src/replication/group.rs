@@ -27,6 +27,7 @@ use openraft::raft::{ClientWriteResponse, ClientWriteResult};
 use tokio::sync::{Mutex, mpsc};
 
 use super::RaftHandle;
+use super::awaited::Awaited;
 use super::failover::LeaseGrants;
 use super::leadership;
 use super::lease::Answered;
@@ -136,6 +137,7 @@ pub struct GroupReplica {
     links: Arc<Links>,
     /// When each follower last answered.
     pub(super) answered: Arc<Answered>,
+    awaited: Arc<Awaited>,
     pub(super) read_lease: bool,
     /// As a follower: the leases that it has promised.
     pub(super) lease_grants: Arc<LeaseGrants>,
@@ -160,6 +162,7 @@ pub struct GroupReplica {
 pub(super) struct SharedWithRaft {
     pub trim: TrimTarget,
     pub answered: Arc<Answered>,
+    pub awaited: Arc<Awaited>,
     pub repairs: Arc<Repairs>,
     pub reclaim: Arc<Reclaim>,
     pub idle: mpsc::Receiver<Infallible>,
@@ -215,7 +218,7 @@ impl GroupReplica {
         floor: Option<BraidLogId>,
         options: &GroupOptions,
     ) -> Arc<GroupReplica> {
-        let SharedWithRaft { trim, answered, repairs, reclaim, idle } = shared;
+        let SharedWithRaft { trim, answered, awaited, repairs, reclaim, idle } = shared;
         let proposer = Proposer::start(replica.clone(), raft.clone(), options);
         leadership::wake_readers(&raft, replica.waiters.clone());
         let (links, clock) = (options.links.clone(), options.clock.clone());
@@ -228,6 +231,7 @@ impl GroupReplica {
             trim,
             links,
             answered,
+            awaited,
             read_lease: options.read_lease,
             lease_grants: Arc::new(LeaseGrants::new(options.heartbeat)),
             clock,
@@ -579,6 +583,11 @@ impl GroupHandle {
             State::Data(group) => f(group),
             State::Catalog(_) => unreachable!("a data group's handle"),
         })
+    }
+
+    /// As the leader: lets a voter apply all that is applied here without the usual delays, because a reader waits there.
+    pub fn hurry(&self, voter: NodeId) {
+        self.0.awaited.raise(voter, LogIndex(self.state(Group::applied).unwrap_or(0)));
     }
 
     /// Registers a reader of `shard`, to be woken when the shard changes.

@@ -13,6 +13,7 @@
 //! Invariant: no type of openraft leaves this module.
 
 mod amnesia;
+mod awaited;
 mod backlog;
 mod catalog;
 mod commit_lag;

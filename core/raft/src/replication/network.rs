@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
-use braid_log::Term;
+use braid_env::watch;
+use braid_log::{LogIndex, Term};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_proto::peer::peer_client::PeerClient;
 use braid_proto::peer::{Kind, SnapshotChunk};
@@ -24,6 +25,7 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend, RPCTypes};
 
+use super::awaited::Awaited;
 use super::commit_lag::{COMMIT_DELAY, CommitLag};
 use super::copy_limit::Copies;
 use super::lease::{Answered, Grant, Moment};
@@ -65,6 +67,7 @@ pub struct Network {
     deferring: Deferring,
     copies: Arc<Copies>,
     spare: Arc<Spare>,
+    awaited: Arc<Awaited>,
 }
 
 impl Network {
@@ -75,13 +78,14 @@ impl Network {
         answered: Arc<Answered>,
         copies: Arc<Copies>,
         spare: Arc<Spare>,
+        awaited: Arc<Awaited>,
     ) -> Network {
-        Network { links, group, answered, deferring: Deferring::default(), copies, spare }
+        Network { links, group, answered, deferring: Deferring::default(), copies, spare, awaited }
     }
 
     fn client(&self, target: NodeId, lane: Lane) -> Client {
-        let Network { links, group, answered, deferring, copies, spare } = self.clone();
-        Client { links, group, answered, deferring, copies, spare, target, lane }
+        let Network { links, group, answered, deferring, copies, spare, awaited } = self.clone();
+        Client { links, group, answered, deferring, copies, spare, awaited, target, lane }
     }
 }
 
@@ -105,6 +109,7 @@ pub struct Client {
     deferring: Deferring,
     copies: Arc<Copies>,
     spare: Arc<Spare>,
+    awaited: Arc<Awaited>,
     target: NodeId,
     lane: Lane,
 }
@@ -223,6 +228,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let pipeline = Pipeline {
+            awaited: self.awaited.subscribe(self.target),
+            commit_sent: LogIndex(0),
             client: self,
             input: Some(input),
             in_flight: FuturesOrdered::new(),
@@ -307,6 +314,10 @@ struct Pipeline<'s, S> {
     paused_until: Option<Instant>,
     entries_sent_at: Instant,
     commit_lag: CommitLag<Option<LogId>>,
+    /// The index for which a reader waits on the follower.
+    awaited: watch::Receiver<LogIndex>,
+    /// How far the requests sent so far let the follower apply.
+    commit_sent: LogIndex,
     /// The first failure, conflict or partial success ends the stream: the later requests assumed that this one
     /// succeeded.
     ended: bool,
@@ -324,7 +335,11 @@ where
             return None;
         }
         while self.input.is_some() || self.held.is_some() || !self.in_flight.is_empty() {
+            if self.is_awaited() {
+                self.end_delays().await;
+            }
             let room = self.in_flight.len() < APPENDS_IN_FLIGHT;
+            let is_delayed = self.paused_until.is_some() || self.held.is_some();
             let request = self.input.as_mut().filter(|_| room && self.paused_until.is_none()).map(StreamExt::next);
             let resumed = self.paused_until.map(time::sleep_until);
             let due = self.held.as_ref().filter(|_| room).map(|(_, due)| time::sleep_until(*due));
@@ -340,9 +355,24 @@ where
                     let (rpc, _) = self.held.take().expect("it is due");
                     self.send(rpc).await;
                 }
+                Ok(()) = self.awaited.changed(), if is_delayed => {}
             }
         }
         None
+    }
+
+    fn is_awaited(&mut self) -> bool {
+        *self.awaited.borrow_and_update() > self.commit_sent
+    }
+
+    async fn end_delays(&mut self) {
+        sometimes!(self.paused_until.is_some() || self.held.is_some(), Mark::FollowerHurried);
+        if self.in_flight.len() < APPENDS_IN_FLIGHT
+            && let Some((rpc, _)) = self.held.take()
+        {
+            self.send(rpc).await;
+        }
+        self.paused_until = None;
     }
 
     async fn send_or_hold(&mut self, rpc: AppendEntriesRequest<TypeConfig>) {
@@ -394,9 +424,13 @@ where
         let bytes: usize = rpc.entries.iter().map(|entry| entry.as_log().wire_len()).sum();
         let charge = client.copies.charge(client.target, bytes as u64);
         self.paused_until = self.paused_until.max(charge.as_ref().and_then(|charge| charge.paused_until));
+        if self.is_awaited() {
+            self.commit_lag = CommitLag::default();
+        }
         if client.group != GroupId::CATALOG.0 {
             rpc.leader_commit = self.commit_lag.index_to_send(rpc.leader_commit, last, bytes, Instant::now());
         }
+        self.commit_sent = LogIndex(rpc.leader_commit.min(last).map_or(0, |id| id.index));
         let (term, began) = (to_log_vote(&rpc.vote).term, Moment::now());
         let (body, entries) = wire::encode_append(rpc);
         // While the queue of a silent node is full, nobody looks at the answers that are late.

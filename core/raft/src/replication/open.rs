@@ -35,6 +35,7 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::sync::mpsc;
 
 use super::RaftHandle;
+use super::awaited::Awaited;
 use super::copy_limit::{Copies, CopyLimit};
 use super::group::{GroupReplica, SharedWithRaft};
 use super::groups::Remedy;
@@ -267,7 +268,9 @@ pub async fn open_group(
     let answered = Arc::new(Answered::default());
     let copies = Arc::new(Copies::new(options.copy_limit.clone()));
     let spare = Arc::new(Spare::new(options.spare_delay));
-    let network = Network::new(options.links.clone(), group.0, answered.clone(), copies.clone(), spare.clone());
+    let awaited = Arc::new(Awaited::default());
+    let network =
+        Network::new(options.links.clone(), group.0, answered.clone(), copies.clone(), spare.clone(), awaited.clone());
     let config = Arc::new(raft_config(group, options)?);
     let store = LogStore::new(log.clone(), repairs.clone(), NodeId(identity.node));
     let raft = RaftHandle::new(NodeId(identity.node), config, network, store, machine);
@@ -293,7 +296,8 @@ pub async fn open_group(
         }
         electing.runtime_config().elect(true);
     });
-    Ok(GroupReplica::start(replica, raft, SharedWithRaft { trim, answered, repairs, reclaim, idle }, floor, options))
+    let shared = SharedWithRaft { trim, answered, awaited, repairs, reclaim, idle };
+    Ok(GroupReplica::start(replica, raft, shared, floor, options))
 }
 
 /// Refuses a log that lacks what this node once had. Such a replica would vote for a leader that lacks what it had

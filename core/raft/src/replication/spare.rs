@@ -3,7 +3,8 @@
 //! Of three voters, a quorum needs only the leader and the faster follower. The other one is the *spare*. It gets many small entries
 //! in one request, and writes them with one fsync. If the faster follower stalls, the spare answers first, and they change roles.
 //!
-//! Invariant: the follower that acknowledged the newest entry first never waits, and neither does one that has a backlog.
+//! Invariant: the follower that acknowledged the newest entry first never waits, and neither does one that has a backlog, or
+//! a waiting reader (`awaited.rs`).
 
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;

@@ -145,7 +145,14 @@ mod tests {
         let (first, next) = (SequenceNumber::beginning(4, 0), SequenceNumber::beginning(5, 0));
         let told = |event: &Event| to_event(event.clone(), first, None);
         let number = |it: &Structure| it.text("ContinuationSequenceNumber").map(str::to_string);
-        let event = Event { records: Default::default(), gap: None, continuation: None, behind_ms: 0, ended: None };
+        let event = Event {
+            records: Default::default(),
+            omitted: None,
+            gap: None,
+            continuation: None,
+            behind_ms: 0,
+            ended: None,
+        };
         assert_eq!(number(&told(&event)), Some(first.to_string()));
         let with = Event { continuation: Some(next), ..event };
         assert_eq!(number(&told(&with)), Some(next.to_string()));

@@ -16,7 +16,7 @@ use braid_stream::{Catalog, Level};
 use futures_util::future::try_join_all;
 use futures_util::{Stream, StreamExt, stream};
 
-use super::{Reads, facts, to_event};
+use super::{Reads, ZoneReads, facts, to_event};
 use crate::call::{Call, Error, Fetch, Fetched, Reader, Tip, Tips, Watch};
 use crate::read::subscribe::{Event, SIGN_OF_LIFE, SUBSCRIPTION};
 use crate::read::{Budget, ReadError, StoredRecords};
@@ -34,9 +34,17 @@ impl Reads {
     pub async fn fetch(&self, call: &Call, fetch: &Fetch) -> Result<Fetched, Error> {
         let subject = &self.cluster.subject_named(&fetch.stream, fetch.shard).await?;
         let there = |leader: Leader| async move {
-            let fetched = leader.remote.fetch(fetch, call.deadline).await?;
-            call.hold(&self.memory, fetched.event.records.cost()).map_err(CallError::Refused)?;
-            Ok(Fetched { leader: self.cluster.router.client_address(leader.node), ..fetched })
+            let remote = leader.remote.omitting(self.zone.omission(&leader));
+            let mut fetched = remote.fetch(fetch, call.deadline).await?;
+            let event = &mut fetched.event;
+            let restored = self.zone.restore(&leader, event.omitted.take(), &mut event.records, call.deadline);
+            restored.await.map_err(CallError::Refused)?;
+            call.hold(&self.memory, event.records.cost()).map_err(CallError::Refused)?;
+            // A client that follows the hint would leave this zone for good.
+            if self.zone.replica(&leader).is_none() {
+                fetched.leader = self.cluster.router.client_address(leader.node);
+            }
+            Ok(fetched)
         };
         let here = |group| self.fetch_here(call, subject, group, fetch);
         let fetched = self.at_home(call, subject, here, there).await?;
@@ -93,7 +101,8 @@ impl Reads {
             Some(last) => Some(last),
             None => reader.number_before(shard, next).await.map_err(failed)?,
         };
-        let event = to_event(Ok(event), &self.cluster.router, group, shard).await?;
+        let mut event = to_event(Ok(event), &self.cluster.router, group, shard).await?;
+        event.omitted = ZoneReads::omit(call, &reader, shard, &mut event.records);
         Ok(Fetched { event, has_more, throttle, time_ms, leader: None })
     }
 

@@ -58,7 +58,7 @@ impl Follower {
                         event.continuation.map_or(IteratorKind::TrimHorizon, IteratorKind::AfterSequence);
                     return Some(Ok(event));
                 }
-                // A running subscription fails in this way only if its group no longer has the shard.
+                // A running subscription fails in this way only if its group no longer has the shard, or the omitted records.
                 Err(error) if error.reason == Reason::NoLeader && Box::pin(self.resume()).await => {}
                 Err(error) => return Some(Err(error)),
             }

@@ -1,4 +1,5 @@
-//! Reading: iterators, GetRecords and subscriptions. The leader of the shard's group serves each of them.
+//! Reading: iterators, GetRecords and subscriptions. The leader of the shard's group serves each of them, but the records' bytes
+//! come from the reader's zone (`zone.rs`).
 //!
 //! Invariant: what a call reports as "the tip" was the tip at some moment after the call came in. For that, the leader
 //! confirms its leadership before it reads.
@@ -8,6 +9,8 @@ mod following;
 mod permits;
 mod subscribe;
 mod subscriptions;
+mod window;
+mod zone;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,12 +39,14 @@ use crate::routing::{RouteError, Router, StreamRoutes};
 use crate::throttle::{ShardFacts, ThrottleTable};
 use permits::Permits;
 use subscriptions::Subscriptions;
+use zone::ZoneReads;
 
 /// How long a reader at the end of a just-closed shard waits for the shard's children.
 const CHILDREN: Duration = Duration::from_secs(2);
 
 /// Serves reads, and keeps the subscriptions.
 pub struct Reads {
+    pub zone: Arc<ZoneReads>,
     cluster: Arc<Cluster>,
     readers: Arc<GroupReaders>,
     throttle: Arc<ThrottleTable>,
@@ -70,6 +75,7 @@ impl Reads {
         checks: Arc<Checks>,
     ) -> Reads {
         Reads {
+            zone: Arc::new(ZoneReads::new(config.zone_reads, cluster.clone(), readers.clone(), memory.clone())),
             cluster,
             readers,
             throttle,
@@ -130,7 +136,10 @@ impl Reads {
             self.records_here(call, subject, group, token.position, poll).await
         };
         let there = |leader: Leader| async move {
-            let read = leader.remote.records(poll, call.deadline).await?;
+            let remote = leader.remote.omitting(self.zone.omission(&leader));
+            let mut read = remote.records(poll, call.deadline).await?;
+            let restored = self.zone.restore(&leader, read.omitted.take(), &mut read.records, call.deadline);
+            restored.await.map_err(CallError::Refused)?;
             call.hold(&self.memory, read.records.cost()).map_err(CallError::Refused)?;
             Ok(read)
         };
@@ -207,7 +216,9 @@ impl Reads {
         };
         call.unread.hold(chunk.held);
         let missed = chunk.next.0.saturating_sub(from.0 + count);
-        Ok(Read { records: chunk.records, gap: chunk.gap, missed, next, behind_ms })
+        let mut records = chunk.records;
+        let omitted = ZoneReads::omit(call, &reader, subject.shard, &mut records);
+        Ok(Read { records, omitted, gap: chunk.gap, missed, next, behind_ms })
     }
 
     /// The offset at which `kind` begins, at some moment after the call came in.
@@ -244,7 +255,7 @@ async fn to_event(
             None => return Err(Error::not_leader(group, None)),
         },
     };
-    Ok(Event { records, gap, continuation, behind_ms, ended })
+    Ok(Event { records, omitted: None, gap, continuation, behind_ms, ended })
 }
 
 /// The shards that continue a closed one.

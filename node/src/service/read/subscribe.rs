@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use braid_env::random;
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::name::StreamName;
 use futures_util::StreamExt;
@@ -11,7 +12,7 @@ use futures_util::stream::BoxStream;
 
 use super::permits::Permit;
 use super::{Reads, to_event};
-use crate::call::{Call, Error, Events, Reason, Subscribe};
+use crate::call::{Call, Error, Events, Omission, Reason, Subscribe};
 use crate::read::subscribe::subscribe;
 use crate::service::cluster::{Leader, Subject};
 
@@ -32,8 +33,14 @@ impl Reads {
     pub(super) async fn events(&self, call: &Call, subject: &Subject, request: &Subscribe) -> Result<Events, Error> {
         let here = |group| self.events_here(call, subject, group, request);
         let there = |leader: Leader| async move {
-            let events = leader.remote.subscribe(request, subject.shard).await?;
-            let events = self.cluster.unless_lost(leader.group, leader.node, events);
+            let Leader { group, node, .. } = leader;
+            // A replica that is behind now may catch up long before the subscription ends.
+            let omission = self.zone.replica(&leader).map(|replica| Omission { replica, window: random::u64() });
+            let mut events = leader.remote.omitting(omission).subscribe(request, subject.shard).await?;
+            if let Some(omission) = omission {
+                events = self.zone.restore_in(leader, omission, events);
+            }
+            let events = self.cluster.unless_lost(group, node, events);
             let call = call.clone();
             let memory = self.memory.clone();
             let events = events.map(move |event| {
@@ -103,7 +110,7 @@ impl Reads {
             }
         };
         let events = events.take_until(Box::pin(taken_over));
-        Ok(Box::pin(events.then(move |event| {
+        let events = events.then(move |event| {
             let _held_until_the_end = &subscription;
             if let Ok(event) = &event {
                 let records = event.records.len() as u64;
@@ -115,7 +122,8 @@ impl Reads {
             }
             let router = router.clone();
             async move { to_event(event, &router, group, shard).await }
-        })))
+        });
+        Ok(self.zone.omit_from(call, reader, shard, Box::pin(events)))
     }
 
     /// Ends all subscriptions, because the node stops: subscribers continue at another node.

@@ -21,6 +21,7 @@ pub struct ShrunkLimits {
     pub consumer_groups: Option<usize>,
     pub short_chain_extents: Option<usize>,
     pub long_chain_extents: Option<usize>,
+    pub subscription_window: Option<usize>,
 }
 
 impl ShrunkLimits {
@@ -37,6 +38,7 @@ impl ShrunkLimits {
             Limit::ConsumerGroups => self.consumer_groups,
             Limit::ShortChainExtents => self.short_chain_extents,
             Limit::LongChainExtents => self.long_chain_extents,
+            Limit::SubscriptionWindow => self.subscription_window,
         }
     }
 
@@ -58,6 +60,12 @@ impl WorkloadSpec {
         self.limits.piece_bytes = dice.percent(70).then(|| dice.between(200, 2_000) as usize);
         self.limits.compaction_segments = dice.percent(50).then(|| dice.between(1, 4) as usize);
         self.limits.rewrite_bytes = dice.percent(50).then(|| dice.between(1, 16 << 10) as usize);
+    }
+
+    /// Shrinks the window of subscriptions for half of the seeds, so that a few records fill it.
+    pub fn shrink_window(&mut self, seed: u64) {
+        let mut dice = Dice::of(seed);
+        self.limits.subscription_window = dice.percent(50).then(|| dice.between(1_000, 20_000) as usize);
     }
 
     /// Shrinks the limits of producers, for most seeds. `is_upgraded`: the cluster begins at a feature level without pieces.
