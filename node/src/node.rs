@@ -390,6 +390,9 @@ fn open_metrics(
     follow_backup(&metrics, config, membership.groups(), clock.clone());
     let (membership, dialer, clock) = (membership.clone(), dialer.clone(), clock.clone());
     crate::metrics::groups::follow(&metrics, membership.groups());
+    let joined = membership.clone();
+    let directory = move || joined.joined().map(|(directory, _)| directory);
+    crate::metrics::links::follow_traffic(&metrics, config.zone.clone(), directory);
     crate::metrics::links::follow(&metrics, move || membership.health().map(Health::states).unwrap_or_default());
     metrics.follow_certificate(move || dialer.certificate_expires());
     metrics.follow_clock(move || {

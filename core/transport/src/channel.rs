@@ -17,6 +17,7 @@ use tonic::body::Body;
 use tonic::transport::Endpoint;
 use tower::Service;
 
+use crate::meter::{Meter, Metered};
 use crate::prefix::PrefixFirst;
 use crate::serve::frame_bytes;
 use crate::simulated::Caller;
@@ -87,6 +88,19 @@ impl Channel {
         options: ChannelOptions,
         tls: Option<ClientTls>,
     ) -> Result<Channel, ConnectError> {
+        Channel::connect_metered(address, options, tls, Meter::default()).await
+    }
+
+    /// Like [`Channel::connect`], and counts the channel's bytes in `meter`. A simulated channel counts none.
+    ///
+    /// # Errors
+    /// Those of `connect`.
+    pub async fn connect_metered(
+        address: &str,
+        options: ChannelOptions,
+        tls: Option<ClientTls>,
+        meter: Meter,
+    ) -> Result<Channel, ConnectError> {
         let failed = |why: String| ConnectError { address: address.to_owned(), why };
         let endpoint = endpoint(address, options, tls.is_some()).map_err(|e| failed(e.to_string()))?;
         Ok(Channel::of(match net::simulated() {
@@ -96,7 +110,8 @@ impl Channel {
                 Way::Simulated(caller)
             }
             None => {
-                let connected = endpoint.connect_with_connector(Connector::new(address, options, tls)).await;
+                let connector = Connector { meter, ..Connector::new(address, options, tls) };
+                let connected = endpoint.connect_with_connector(connector).await;
                 Way::Http2(connected.map_err(|e| failed(root_cause(&e)))?)
             }
         }))
@@ -124,16 +139,17 @@ struct Connector {
     address: String,
     timeout: Duration,
     tls: Option<ClientTls>,
+    meter: Meter,
 }
 
 impl Connector {
     fn new(address: &str, options: ChannelOptions, tls: Option<ClientTls>) -> Connector {
-        Connector { address: address.to_owned(), timeout: options.connect_timeout, tls }
+        Connector { address: address.to_owned(), timeout: options.connect_timeout, tls, meter: Meter::default() }
     }
 }
 
 impl Service<http::Uri> for Connector {
-    type Response = TokioIo<Wire>;
+    type Response = TokioIo<Metered<Wire>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -142,8 +158,11 @@ impl Service<http::Uri> for Connector {
     }
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
-        let Connector { address, timeout, tls } = self.clone();
-        Box::pin(async move { dial(&address, timeout, tls.as_ref()).await.map(TokioIo::new) })
+        let Connector { address, timeout, tls, meter } = self.clone();
+        Box::pin(async move {
+            let inner = dial(&address, timeout, tls.as_ref()).await?;
+            Ok(TokioIo::new(Metered { inner, meter }))
+        })
     }
 }
 

@@ -16,6 +16,7 @@ mod accepted;
 mod any_host;
 mod channel;
 mod fingerprint;
+mod meter;
 mod metrics;
 mod node_name;
 mod node_tls;
@@ -26,6 +27,7 @@ mod tls;
 
 pub use channel::{Channel, ChannelOptions, ConnectError, InvalidAddress, never_sent};
 pub use fingerprint::Fingerprint;
+pub use meter::Meter;
 pub use metrics::{MetricsPage, MetricsServer};
 pub use node_name::{NoNodeName, NodeCertificate, NodeName};
 pub use node_tls::{NodeTls, OtherEnd};

@@ -44,6 +44,7 @@ pub const BACKUP_AGE: &str = "braid_backup_age_seconds";
 pub const BACKUP_MAX_AGE: &str = "braid_backup_max_age_seconds";
 pub const OPEN_PORTS: &str = "braid_open_ports";
 pub const LINK_FAULT: &str = "braid_peer_link_fault";
+pub const PEER_BYTES: &str = "braid_peer_bytes_total";
 pub const CLOCK_OFFSET: &str = "braid_clock_offset_seconds";
 pub const DELETION_DELAY: &str = "braid_deletion_delay_seconds";
 pub const DISK_FREE: &str = "braid_disk_free_bytes";
@@ -132,6 +133,12 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
         Kind::Gauge,
         NO_UNIT,
         "1 if the link to node `peer` has this `fault`, else 0: lossy, small_only (a wrong MTU) or down.",
+    ),
+    (
+        PEER_BYTES,
+        Kind::Counter,
+        Unit::Bytes,
+        "Bytes sent and received on the connections that this node has opened to nodes in `peer_zone`, without TLS and TCP. The sum over all nodes counts each byte once.",
     ),
     (
         CLOCK_OFFSET,

@@ -1,9 +1,11 @@
 //! Opening a gRPC channel to another node.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use braid_stream::ids::NodeId;
-use braid_transport::{Channel, ChannelOptions, ClientTls, ConnectError, NodeName, NodeTls};
+use braid_transport::{Channel, ChannelOptions, ClientTls, ConnectError, Meter, NodeName, NodeTls};
 
 /// The windows hold several AppendEntries of the largest size. A peer that takes longer than the timeout to accept a
 /// connection counts as unreachable.
@@ -15,12 +17,13 @@ const OPTIONS: ChannelOptions =
 pub struct Dialer {
     tls: Option<NodeTls>,
     client_port_tls: Option<ClientTls>,
+    meters: Arc<Mutex<BTreeMap<NodeId, Meter>>>,
 }
 
 impl Dialer {
     /// `tls`: `None` if nodes have no certificates.
     pub fn new(tls: Option<NodeTls>) -> Dialer {
-        Dialer { tls, client_port_tls: None }
+        Dialer { tls, ..Dialer::default() }
     }
 
     /// Sets how to verify other nodes' client ports; `None` if they have no TLS.
@@ -46,6 +49,16 @@ impl Dialer {
     /// Connects to `address` (host:port), where `node` must answer; `None`: any node of the cluster.
     pub async fn dial(&self, address: &str, node: Option<NodeId>) -> Result<Channel, ConnectError> {
         let tls = self.tls.as_ref().map(|tls| tls.client(node.map(|it| it.0)));
-        Channel::connect(address, OPTIONS, tls).await
+        let meter = node.map(|node| self.meters().entry(node).or_default().clone());
+        Channel::connect_metered(address, OPTIONS, tls, meter.unwrap_or_default()).await
+    }
+
+    /// The bytes sent and received on the connections that this node has opened to each other one.
+    pub fn traffic(&self) -> Vec<(NodeId, u64)> {
+        self.meters().iter().map(|(node, meter)| (*node, meter.bytes())).collect()
+    }
+
+    fn meters(&self) -> MutexGuard<'_, BTreeMap<NodeId, Meter>> {
+        self.meters.lock().expect("no panic while locked")
     }
 }
