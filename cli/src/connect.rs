@@ -45,6 +45,10 @@ pub struct Endpoints {
     #[arg(long, value_name = "FILE", env = "BRAID_KEY_FILE", help_heading = "Everywhere", global = true)]
     pub key_file: Option<PathBuf>,
 
+    /// The zone that this machine is in; records are then read from that zone's nodes
+    #[arg(long, value_name = "ZONE", env = "BRAID_CLIENT_ZONE", help_heading = "Everywhere", global = true)]
+    pub client_zone: Option<String>,
+
     /// How long to retry while no node can serve a request
     #[arg(
         long = "timeout",
@@ -81,6 +85,7 @@ impl Endpoints {
         let mut options = ClientOptions::default();
         options.tls = self.believed().await?;
         options.key = self.key()?;
+        options.zone = self.zone();
         options.call_timeout = self.patience.min(CONNECT_PATIENCE_MAX);
         let (started, mut was_there) = (Instant::now(), false);
         let addresses = self.addresses();
@@ -164,6 +169,11 @@ impl Endpoints {
             flags += &format!("--ca {} ", ca.display());
         }
         flags
+    }
+
+    /// The user's zone. An empty variable names none.
+    pub fn zone(&self) -> Option<String> {
+        self.client_zone.clone().filter(|zone| !zone.is_empty())
     }
 
     /// The user's access key.

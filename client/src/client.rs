@@ -50,7 +50,7 @@ impl Client {
 
     /// Connects to the cluster that the environment names, with the variables of the `braid` command: `BRAID_ENDPOINT`
     /// has the endpoints, separated by commas, `BRAID_CA` the path of a PEM file with the trusted CA, and `BRAID_KEY` the
-    /// access key, `ID:SECRET`. Without that, `BRAID_KEY_FILE` names a file with the key.
+    /// access key, `ID:SECRET`. Without that, `BRAID_KEY_FILE` names a file with the key. `BRAID_CLIENT_ZONE` has the client's zone.
     /// Without `BRAID_ENDPOINT`, connects to the nodes of `braid dev`.
     ///
     /// Cancel-safe.
@@ -131,6 +131,12 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets [`ClientOptions::zone`].
+    pub fn zone(mut self, zone: &str) -> ClientBuilder {
+        self.options.zone = Some(zone.to_owned());
+        self
+    }
+
     /// Sets [`ClientOptions::connect_timeout`].
     pub fn connect_timeout(mut self, limit: Duration) -> ClientBuilder {
         self.options.connect_timeout = limit;
@@ -149,7 +155,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Takes endpoints, CA and key from the environment, as [`Client::from_env`] does. Variables that are not set change
+    /// Takes endpoints, CA, key and zone from the environment, as [`Client::from_env`] does. Variables that are not set change
     /// nothing.
     ///
     /// Cancel-safe.
@@ -159,6 +165,9 @@ impl ClientBuilder {
     pub async fn env(mut self) -> Result<ClientBuilder, Error> {
         if let Ok(endpoints) = env::var("BRAID_ENDPOINT") {
             self = self.endpoints(&endpoints);
+        }
+        if let Some(zone) = env::var("BRAID_CLIENT_ZONE").ok().filter(|zone| !zone.is_empty()) {
+            self = self.zone(&zone);
         }
         if let Some(path) = env::var_os("BRAID_CA") {
             let unusable = |why: &dyn fmt::Display| {

@@ -103,7 +103,7 @@ impl Client {
             accept_compressed: true,
             track_lag: false,
         };
-        let caller = self.caller.bounded().routed_to(group);
+        let caller = self.caller.bounded().for_records().routed_to(group);
         let call =
             caller.call(Repeat::Read, request, |mut node, request| async move { node.fetch_records(request).await });
         match call.await {

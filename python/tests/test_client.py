@@ -71,6 +71,22 @@ def test_a_change_that_reaches_no_node_is_not_unknown():
         client.stream("nowhere").create()
 
 
+def test_a_client_finds_the_endpoint_in_its_zone(cluster, stream):
+    with pytest.raises(ValueError, match="zone"):
+        braid.Client(cluster.endpoints, zone="two words")
+    write(stream, range(10))
+    for index, zone in enumerate(["z0", "z1", "z2"]):
+        with braid.Client(cluster.endpoints, zone=zone) as client:
+
+            def is_in_zone(client=client, index=index):
+                client.streams()
+                transport = client._inner._transport
+                return transport._current == index and cluster.endpoints[index] not in transport._in_other_zones
+
+            wait_for(f"the endpoint in zone {zone}", is_in_zone)
+            assert sorted(stored(client.stream(stream.name))) == list(range(10))
+
+
 def test_calls_pass_over_dead_and_frozen_nodes(cluster, stream):
     endpoints = [f"127.0.0.1:{free_port()}", *cluster.endpoints]
     with braid.Client(endpoints, timeout=BOUND_S, request_timeout=2) as client:

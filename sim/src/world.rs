@@ -536,7 +536,7 @@ async fn run_node(
     outcome
 }
 
-fn zone_name(zone: usize) -> String {
+pub(crate) fn zone_name(zone: usize) -> String {
     format!("zone-{}", ["a", "b", "c"][zone])
 }
 

@@ -59,6 +59,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     refuse_key(endpoints, format)?;
     let mut options = options(args.listen, endpoints.addresses(), command_flags(endpoints));
     options.client.tls = endpoints.believed().await?;
+    options.client.zone = endpoints.zone();
     options.client.call_timeout = endpoints.patience.min(CALL_TIMEOUT_MAX);
     (options.hosts, options.insecure) = (args.hosts, args.insecure);
     if let (Some(certificate), Some(key)) = (&args.tls_cert, &args.tls_key) {

@@ -82,6 +82,9 @@ pub fn name_cluster(command: &mut Command, endpoints: &Endpoints) {
     if let Some(file) = &endpoints.ca {
         command.env("BRAID_CA", file);
     }
+    if let Some(zone) = &endpoints.client_zone {
+        command.env("BRAID_CLIENT_ZONE", zone);
+    }
     if let Some(file) = &endpoints.key_file {
         command.env("BRAID_KEY_FILE", file).env_remove("BRAID_KEY");
     }

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_proto::v1::braid_client::BraidClient;
+use braid_stream::ids::Zone;
 use braid_transport::{Channel, ChannelOptions, ClientTls, InvalidAddress, host_of};
 use http::HeaderValue;
 
@@ -38,14 +39,17 @@ pub(super) struct Connections {
     tls: Option<ClientTls>,
     /// The header that proves who calls.
     authorization: Option<HeaderValue>,
+    /// The header that names the client's zone.
+    zone: Option<HeaderValue>,
     channels: Mutex<BTreeMap<(Purpose, String), Channel>>,
 }
 
 impl Connections {
     /// `tls`: the trusted CA, if the nodes use TLS.
-    pub(super) fn new(connect_timeout: Duration, tls: Option<ClientTls>, key: Option<&AccessKey>) -> Connections {
+    pub(super) fn new(connect_timeout: Duration, tls: Option<ClientTls>, key: Option<&AccessKey>, zone: Option<&Zone>) -> Connections {
         let authorization = key.map(AccessKey::header);
-        Connections { connect_timeout, tls, authorization, channels: Mutex::new(BTreeMap::new()) }
+        let zone = zone.map(|zone| HeaderValue::from_str(zone.as_str()).expect("a zone's name is printable ASCII"));
+        Connections { connect_timeout, tls, authorization, zone, channels: Mutex::new(BTreeMap::new()) }
     }
 
     /// A client for the node at `address` (`host:port`). Cheap: the first request opens the connection, and requests
@@ -67,7 +71,7 @@ impl Connections {
             stream_window: STREAM_WINDOW_BYTES,
             connection_window: CONNECTION_WINDOW_BYTES,
         };
-        let channel = Channel::lazy(address, options, self.tls.clone())?;
+        let channel = Channel::lazy(address, options, self.tls.clone())?.with_zone(self.zone.clone());
         // A node may name another one's address, to which the key would travel in clear text.
         let safe = self.tls.is_some() || is_local(address);
         Ok(channel.with_authorization(self.authorization.clone().filter(|_| safe)))

@@ -26,7 +26,8 @@ use braid_probe::{Mark, reachable};
 use braid_proto::v1::NodeStatusRequest;
 use braid_proto::v1::braid_client::BraidClient;
 use braid_stream::GroupId;
-use braid_transport::{Channel, ClientTls};
+use braid_stream::ids::Zone;
+use braid_transport::{Channel, ClientTls, ZONE_NODES_HEADER};
 use prost::Name;
 use tonic::{Response, Status};
 use tracing::{Instrument, debug, debug_span};
@@ -57,6 +58,9 @@ pub struct ClientOptions {
     pub tls: Option<ClientTls>,
     /// The access key, if the nodes ask for one. It is only sent over TLS, or within this machine.
     pub key: Option<AccessKey>,
+    /// The zone that this client runs in, as the nodes' setting `zone` names it. The client then reads from that zone's nodes while
+    /// they can serve, so that records don't cross zones. Without it, or if no node is in that zone, it reads from the leaders.
+    pub zone: Option<String>,
 }
 
 impl Default for ClientOptions {
@@ -67,6 +71,7 @@ impl Default for ClientOptions {
             call_timeout: Duration::from_secs(30),
             tls: None,
             key: None,
+            zone: None,
         }
     }
 }
@@ -90,6 +95,8 @@ pub(crate) struct Caller {
     deadline: Option<Instant>,
     /// The Raft group whose leader is tried first.
     group: GroupId,
+    /// Whether the calls return records, so that a node in the client's zone comes before the leader.
+    reads_records: bool,
 }
 
 struct Shared {
@@ -109,13 +116,15 @@ impl Caller {
             let message = "an access key is not sent in clear text: use endpoints that begin with https://";
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
-        let connections = Connections::new(options.connect_timeout, tls, options.key.as_ref());
+        let zone = options.zone.as_deref().map(Zone::parse).transpose();
+        let zone = zone.map_err(|error| Error::new(ErrorKind::InvalidArgument, error.to_string()))?;
+        let connections = Connections::new(options.connect_timeout, tls, options.key.as_ref(), zone.as_ref());
         for address in &addresses {
             connections.to(address, Purpose::Calls).map_err(|_| endpoints::malformed(address))?;
         }
         let start = random::below(addresses.len() as u64) as usize;
         let shared = Shared { nodes: Nodes::new(addresses, start), connections, options };
-        Ok(Caller { shared: Arc::new(shared), deadline: None, group: GroupId::CATALOG })
+        Ok(Caller { shared: Arc::new(shared), deadline: None, group: GroupId::CATALOG, reads_records: false })
     }
 
     /// A caller for an operation of several calls: all of them together have `call_timeout` from now. If this caller
@@ -132,6 +141,23 @@ impl Caller {
     /// A caller for calls that the leader of `group` serves.
     pub(crate) fn routed_to(self, group: GroupId) -> Caller {
         Caller { group, ..self }
+    }
+
+    /// A caller for calls that return records.
+    pub(crate) fn for_records(&self) -> Caller {
+        Caller { reads_records: true, ..self.clone() }
+    }
+
+    /// The node to ask for a call that the group's leader serves.
+    pub(crate) fn address_for(&self, group: Option<GroupId>) -> String {
+        let now = Instant::now();
+        if self.reads_records
+            && let Some(address) = self.nodes().address_in_zone(group, now)
+        {
+            reachable!(Mark::ClientReadsInZone);
+            return address;
+        }
+        self.nodes().address_for(group, now)
     }
 
     /// When a call that begins now has to end.
@@ -203,7 +229,7 @@ impl Caller {
         let mut attempt = 0;
         let mut not_done = true;
         loop {
-            let address = self.nodes().address_for(Some(self.group), Instant::now());
+            let address = self.address_for(Some(self.group));
             let limit = self.attempt_limit(repeat, deadline);
             let failure = match self.ask_for(limit, &address, Purpose::Calls, |n| send(n, request.clone())).await {
                 Ok(answer) => return Ok(answer),
@@ -250,7 +276,7 @@ impl Caller {
         F: FnOnce(BraidClient<Channel>) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let address = self.nodes().address_for(group, Instant::now());
+        let address = self.address_for(group);
         self.ask(&address, purpose, send).await.map_err(|mut failure| {
             if let Some(group) = group {
                 self.learn_from(group, &address, &failure);
@@ -285,12 +311,20 @@ impl Caller {
         });
         let result = match node {
             Ok(node) => match time::timeout(limit, send(node)).await {
-                Ok(Ok(response)) => Ok(response.into_inner()),
+                Ok(Ok(response)) => {
+                    if let Some(addresses) = response.metadata().get(ZONE_NODES_HEADER) {
+                        shared.nodes.learn_zone(addresses.to_str().unwrap_or_default());
+                    }
+                    Ok(response.into_inner())
+                }
                 Ok(Err(status)) => Err(Failure::of(&status)),
                 Err(_) => Err(Failure::timed_out(limit)),
             },
             Err(failure) => Err(failure),
         };
+        if result.as_ref().is_err_and(is_not_there) {
+            shared.nodes.read_elsewhere(address, Instant::now());
+        }
         match result.as_ref().err().map(|failure| failure.contact) {
             None | Some(Contact::Answered) => shared.nodes.trust(address),
             // The channel reconnects by itself. If it cannot, the next request fails as unreachable.
@@ -302,10 +336,9 @@ impl Caller {
 
     /// Learns from a failure at `address` who leads `group`.
     pub(crate) fn learn_from(&self, group: GroupId, address: &str, failure: &Failure) {
-        let not_there = matches!(failure.reason, Reason::NotLeader | Reason::NoLeader | Reason::NodeStopping);
         match &failure.leader {
             Some(leader) => self.nodes().learn_leader(group, leader),
-            None if not_there || !failure.is_answer() => self.nodes().forget_leader(group, address),
+            None if is_not_there(failure) => self.nodes().forget_leader(group, address),
             None => {}
         }
     }
@@ -315,4 +348,9 @@ impl Caller {
         self.shared.nodes.avoid(address, Instant::now());
         self.shared.connections.forget(address, purpose);
     }
+}
+
+/// Whether the node is silent, is stopping, or neither leads nor reaches the leader.
+fn is_not_there(failure: &Failure) -> bool {
+    !failure.is_answer() || matches!(failure.reason, Reason::NotLeader | Reason::NoLeader | Reason::NodeStopping)
 }

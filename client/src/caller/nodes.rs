@@ -1,4 +1,4 @@
-//! Which node to ask: the given endpoints, the known leaders, and the nodes to avoid for a while.
+//! Which node to ask: the given endpoints, the known leaders, the nodes in the client's zone, and the nodes to avoid for a while.
 //!
 //! Owns the map from group to its leader's address. That address is only a hint: any node serves any request, so a
 //! wrong hint costs one hop. This file opens no connection and reads no clock; callers pass `now`.
@@ -13,6 +13,9 @@ use braid_stream::GroupId;
 /// How long to avoid a node that could not be reached: long enough that not every request pays a connect timeout, short
 /// enough that a restarted node is soon used again.
 const AVOID_FOR: Duration = Duration::from_millis(1_000);
+
+/// How long to read elsewhere after a node in the client's zone has failed. Its next failure may cost seconds again.
+const READ_ELSEWHERE_FOR: Duration = Duration::from_secs(10);
 
 /// Maximum number of addresses remembered. No cluster has so many nodes; the limit protects against a broken server.
 const ADDRESSES_MAX: usize = 256;
@@ -31,6 +34,8 @@ struct State {
     current: usize,
     leaders: BTreeMap<GroupId, String>,
     avoided: BTreeMap<String, Instant>,
+    /// The nodes in the client's zone. One that has failed has the time at which it gets reads again.
+    in_zone: BTreeMap<String, Option<Instant>>,
 }
 
 impl Nodes {
@@ -39,9 +44,14 @@ impl Nodes {
     pub fn new(endpoints: Vec<String>, start: usize) -> Nodes {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
         let current = start % endpoints.len();
-        Nodes {
-            state: Mutex::new(State { known: endpoints, current, leaders: BTreeMap::new(), avoided: BTreeMap::new() }),
-        }
+        let state = State {
+            known: endpoints,
+            current,
+            leaders: BTreeMap::new(),
+            avoided: BTreeMap::new(),
+            in_zone: BTreeMap::new(),
+        };
+        Nodes { state: Mutex::new(state) }
     }
 
     /// Every known address.
@@ -55,6 +65,36 @@ impl Nodes {
         match group.and_then(|group| state.leaders.get(&group)) {
             Some(address) if !state.is_avoided(address, now) => address.clone(),
             _ => state.any(now),
+        }
+    }
+
+    /// A working node in the client's zone: the group's leader if that is one. The groups are spread over the others.
+    pub fn address_in_zone(&self, group: Option<GroupId>, now: Instant) -> Option<String> {
+        let state = self.lock();
+        let has_recovered = |until: &Option<Instant>| until.is_none_or(|until| now >= until);
+        let working = state.in_zone.iter().filter(|(address, until)| has_recovered(until) && !state.is_avoided(address, now));
+        let working: Vec<&String> = working.map(|(address, _)| address).collect();
+        let leader = group.and_then(|group| state.leaders.get(&group)).filter(|leader| working.contains(leader));
+        let index = group.map_or(0, |group| group.0 as usize).checked_rem(working.len())?;
+        Some(leader.unwrap_or(working[index]).clone())
+    }
+
+    /// Replaces the nodes in the client's zone with `addresses`, which are separated by commas.
+    pub fn learn_zone(&self, addresses: &str) {
+        let in_zone = &mut self.lock().in_zone;
+        let addresses = addresses.split_terminator(',').take(ADDRESSES_MAX);
+        in_zone.retain(|known, _| addresses.clone().any(|address| address == known));
+        for address in addresses {
+            if !in_zone.contains_key(address) {
+                in_zone.insert(address.to_owned(), None);
+            }
+        }
+    }
+
+    /// `address` could not serve a call: don't prefer it for reads for a while.
+    pub fn read_elsewhere(&self, address: &str, now: Instant) {
+        if let Some(until) = self.lock().in_zone.get_mut(address) {
+            *until = Some(now + READ_ELSEWHERE_FOR);
         }
     }
 
@@ -143,6 +183,26 @@ mod tests {
         nodes.avoid("c", now + Duration::from_millis(2));
         assert_eq!(nodes.address_for(None, now), "a", "the one avoided for longest is tried first");
         assert_eq!(nodes.address_for(None, now + AVOID_FOR * 2), "a");
+    }
+
+    #[test]
+    fn reads_leave_the_zone_only_while_its_nodes_fail_or_are_gone() {
+        let nodes = nodes();
+        let now = Instant::now();
+        let read_at = |now| nodes.address_in_zone(Some(GroupId(2)), now);
+        nodes.learn_leader(GroupId(2), "c");
+        assert_eq!(read_at(now), None);
+        nodes.learn_zone("x,y");
+        assert_eq!(read_at(now).unwrap(), "x");
+        nodes.learn_leader(GroupId(2), "y");
+        assert_eq!(read_at(now).unwrap(), "y");
+        nodes.read_elsewhere("y", now);
+        assert_eq!(read_at(now).unwrap(), "x");
+        nodes.learn_zone("y");
+        assert_eq!(read_at(now), None);
+        assert_eq!(read_at(now + READ_ELSEWHERE_FOR).unwrap(), "y");
+        nodes.learn_zone("");
+        assert_eq!(read_at(now + READ_ELSEWHERE_FOR), None);
     }
 
     #[test]

@@ -169,7 +169,7 @@ impl Reader {
             accept_compressed: true,
         };
         self.iterator = None; // the subscription overtakes it
-        let address = self.client.caller.nodes().address_for(self.group, Instant::now());
+        let address = self.client.caller.for_records().address_for(self.group);
         let opened = self
             .client
             .caller
@@ -265,6 +265,7 @@ impl Reader {
             let answer = self
                 .client
                 .caller
+                .for_records()
                 .ask_group(self.group, Purpose::Calls, |mut node| async move { node.get_records(request).await })
                 .instrument(debug_span!("braid call", method = "GetRecords", shard = %self.shard))
                 .await;

@@ -318,6 +318,7 @@ marks! {
     OmittedUnavailable "read.omitted_unavailable" Reachable "no replica returns omitted records, so the read begins again";
     OmittedEventsMerged "read.omitted_events_merged" Reachable "a node reads the omitted records of several events together";
     SubscriptionWindowFull "read.subscription_window_full" Sometimes "a leader waits until omitted records have reached their subscriber";
+    ClientReadsInZone "read.client_in_zone" Reachable "a client that has named its zone sends a read to a node there";
     ReadAgain "read.again" Reachable "damaged data is read a second time";
     PageFull "read.page_full" Reachable "a response has no room for more records";
     PageLate "read.page_late" Sometimes "a response has fewer records than fit, because looking for them takes too long";

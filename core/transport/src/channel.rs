@@ -28,6 +28,12 @@ use crate::tls::{ClientTls, Wire};
 const ASK_EVERY: Duration = Duration::from_secs(20);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
+/// In a request: the client's zone. In the response to it: the node's.
+pub const ZONE_HEADER: &str = "braid-zone";
+
+/// In the same response: the client addresses of the nodes in the client's zone, separated by commas.
+pub const ZONE_NODES_HEADER: &str = "braid-zone-nodes";
+
 /// Settings for a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ChannelOptions {
@@ -46,6 +52,8 @@ pub struct Channel {
     way: Way,
     /// The header `authorization` of every request.
     authorization: Option<HeaderValue>,
+    /// The same for [`ZONE_HEADER`].
+    zone: Option<HeaderValue>,
 }
 
 #[derive(Clone)]
@@ -61,12 +69,17 @@ pub struct InvalidAddress(pub String);
 
 impl Channel {
     fn of(way: Way) -> Channel {
-        Channel { way, authorization: None }
+        Channel { way, authorization: None, zone: None }
     }
 
     /// Sends this header with every request.
     pub fn with_authorization(self, authorization: Option<HeaderValue>) -> Channel {
         Channel { authorization, ..self }
+    }
+
+    /// Names the caller's zone in every request.
+    pub fn with_zone(self, zone: Option<HeaderValue>) -> Channel {
+        Channel { zone, ..self }
     }
 
     /// Creates a channel to `address` (`host:port`). The first call connects. With `tls`, the node must present a
@@ -181,6 +194,9 @@ impl Service<http::Request<Body>> for Channel {
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+        }
+        if let Some(zone) = &self.zone {
+            request.headers_mut().insert(ZONE_HEADER, zone.clone());
         }
         match &mut self.way {
             Way::Http2(channel) => {

@@ -25,7 +25,7 @@ mod serve;
 mod simulated;
 mod tls;
 
-pub use channel::{Channel, ChannelOptions, ConnectError, InvalidAddress, never_sent};
+pub use channel::{Channel, ChannelOptions, ConnectError, InvalidAddress, ZONE_HEADER, ZONE_NODES_HEADER, never_sent};
 pub use fingerprint::Fingerprint;
 pub use meter::Meter;
 pub use metrics::{MetricsPage, MetricsServer};

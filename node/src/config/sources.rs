@@ -17,6 +17,7 @@ const OTHERS: &[&str] = &[
     "BRAID_ENDPOINT",
     "BRAID_ENDPOINTS",
     "BRAID_CA",
+    "BRAID_CLIENT_ZONE",
     "BRAID_KEY",
     "BRAID_KEY_FILE",
     "BRAID_KINESIS_ENDPOINT",

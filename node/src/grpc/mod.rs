@@ -29,7 +29,8 @@ use braid_env::time::Instant;
 use braid_proto::v1;
 use braid_proto::v1::braid_server::Braid;
 use braid_stream::ids::NodeId;
-use braid_transport::OtherEnd;
+use braid_transport::{OtherEnd, ZONE_HEADER, ZONE_NODES_HEADER};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::access::Principal;
@@ -96,6 +97,7 @@ impl Api {
         if let Some(name) = request.extensions().get::<OtherEnd>().and_then(OtherEnd::node) {
             self.service.cluster.refuse_departed(NodeId(name.node)).map_err(to_status)?;
         }
+        let client_zone = request.metadata().get(ZONE_HEADER).cloned();
         let (service, message) = (&self.service, request.into_inner());
         let operation = message.specific_operation().unwrap_or_else(M::operation);
         let verdict = match call.principal.is_user().then(|| message.intent(service)) {
@@ -121,7 +123,22 @@ impl Api {
                 Err(error) => event.failed(to_detail(error).reason().as_str_name(), &error.message),
             });
         }
-        served.map(Response::new).map_err(to_status)
+        let mut response = Response::new(served.map_err(to_status)?);
+        if let Some(zone) = client_zone {
+            self.describe_zone(zone.to_str().unwrap_or_default(), response.metadata_mut());
+        }
+        Ok(response)
+    }
+
+    /// Tells a client that has named its zone where it can read. It needs no permission for that, as for the leaders' addresses.
+    fn describe_zone(&self, client_zone: &str, metadata: &mut MetadataMap) {
+        let cluster = &self.service.cluster;
+        let values = [(ZONE_HEADER, cluster.zone.to_string()), (ZONE_NODES_HEADER, cluster.addresses_in(client_zone).join(","))];
+        for (key, value) in values {
+            if let Ok(value) = value.parse() {
+                metadata.insert(key, value);
+            }
+        }
     }
 }
 

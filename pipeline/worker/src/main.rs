@@ -44,7 +44,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[unsafe(export_name = "malloc_conf")]
 static MALLOC_CONF: &[u8; 47] = b"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0\0";
 
-/// Runs deliveries, triggers, queries and sources. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
+/// Runs deliveries, triggers, queries and sources. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster, and
+/// BRAID_CLIENT_ZONE the zone from whose nodes to read
 #[derive(Parser)]
 #[command(version = braid_version::text())]
 struct Arguments {

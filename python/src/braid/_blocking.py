@@ -303,10 +303,12 @@ class Client(_Wrapper[AsyncClient]):
         key_file: File | None = None,
         timeout: float = 30,
         request_timeout: float = 10,
+        zone: str | None = None,
     ) -> None:
-        super().__init__(
-            AsyncClient(endpoints, ca=ca, key=key, key_file=key_file, timeout=timeout, request_timeout=request_timeout)
+        inner = AsyncClient(
+            endpoints, ca=ca, key=key, key_file=key_file, timeout=timeout, request_timeout=request_timeout, zone=zone
         )
+        super().__init__(inner)
 
     def stream(self, name: str) -> Stream:
         """Returns the stream of this name, without a call."""

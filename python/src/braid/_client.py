@@ -30,6 +30,7 @@ class AsyncClient:
         key_file: A file with the access key. By default BRAID_KEY_FILE.
         timeout: Seconds for a call with all its retries.
         request_timeout: Seconds for one attempt. Keep it longer than an election.
+        zone: The zone that this client runs in. It then prefers the endpoints in that zone. By default BRAID_CLIENT_ZONE.
     """
 
     def __init__(
@@ -41,8 +42,9 @@ class AsyncClient:
         key_file: File | None = None,
         timeout: float = 30,
         request_timeout: float = 10,
+        zone: str | None = None,
     ) -> None:
-        self._transport = Transport(Settings.load(endpoints, ca, key, key_file, timeout, request_timeout))
+        self._transport = Transport(Settings.load(endpoints, ca, key, key_file, timeout, request_timeout, zone))
 
     def stream(self, name: str) -> AsyncStream:
         """Returns the stream of this name, without a call."""

@@ -15,6 +15,7 @@ File = Union[str, "os.PathLike[str]"]
 
 _DEV_CLUSTER = "127.0.0.1:4570,127.0.0.1:4571,127.0.0.1:4572"
 _ENDPOINT = re.compile(r"(?:(?P<scheme>https?)://)?(?P<host>[\w.-]+|\[[\da-fA-F:.]+\]):(?P<port>\d{1,5})/?", re.ASCII)
+_ZONE = re.compile(r"[\w.-]{1,64}", re.ASCII)
 # A bundle of all public CAs has a quarter of this size.
 _FILE_BYTES_MAX = 1 << 20
 
@@ -28,6 +29,7 @@ class Settings:
     key: str | None = field(repr=False)
     timeout: float
     request_timeout: float
+    zone: str | None = None
 
     @classmethod
     def load(
@@ -38,6 +40,7 @@ class Settings:
         key_file: File | None,
         timeout: float,
         request_timeout: float = 10,
+        zone: str | None = None,
     ) -> Settings:
         """Takes each missing argument from the environment, as the `braid` command does."""
         check_timeout("timeout", timeout)
@@ -57,7 +60,7 @@ class Settings:
         if key and not ca_pem and not all(_is_loopback(endpoint["host"]) for endpoint in parsed):
             raise ValueError("an access key is not sent in clear text: use endpoints that begin with https://")
         addresses = tuple(f"{endpoint['host']}:{endpoint['port']}" for endpoint in parsed)
-        return cls(addresses, ca_pem, key, timeout, request_timeout)
+        return cls(addresses, ca_pem, key, timeout, request_timeout, _load_zone(zone))
 
 
 def _parse_endpoint(text: str) -> re.Match[str]:
@@ -98,6 +101,14 @@ def _load_key(key: str | None, file: File | None) -> str | None:
     if not key_id or not secret:
         raise ValueError("an access key is ID:SECRET; neither may be empty")
     return key
+
+
+def _load_zone(zone: str | None) -> str | None:
+    if zone is None:
+        zone = os.environ.get("BRAID_CLIENT_ZONE") or None
+    if zone is not None and not _ZONE.fullmatch(zone):
+        raise ValueError(f"zone {zone!r} is not 1 to 64 of [a-zA-Z0-9_.-]")
+    return zone
 
 
 def _read(file: File) -> str:

@@ -1,7 +1,8 @@
 """How a call is made: at which node, with which timeout, and whether it is retried.
 
-Any node serves any call, so the client stays with one endpoint until it fails. A write goes to its shards' leader if that
-is another endpoint, and reachable. The client never dials other addresses.
+Any node serves any call, so the client stays with one endpoint until it fails. With a zone, it looks for an endpoint in
+that zone, and returns to it. A write goes to its shards' leader if that is another endpoint, and reachable. The client
+never dials other addresses.
 Invariant: a request that may have been carried out is repeated only if it is idempotent.
 """
 
@@ -37,6 +38,10 @@ Response = TypeVar("Response", bound=Message)
 FALLBACK_TIME = 60.0
 
 _CONNECT_TIMEOUT = 3.0
+# In a request: the client's zone. In the response to it: the node's.
+_ZONE_HEADER = "braid-zone"
+# How long to stay outside the client's zone after an endpoint there has failed.
+_AVOID_TIME = 10.0
 # A watch has an event at least every 5 s.
 _SILENCE_MAX = 12.0
 # A node serves 1,024 calls of a connection at a time. Reads must leave room for the others.
@@ -81,6 +86,10 @@ class Transport:
         self._metadata: tuple[tuple[str, str], ...] = ()
         if settings.key:
             self._metadata = (("authorization", f"Basic {base64.b64encode(settings.key.encode()).decode()}"),)
+        if settings.zone:
+            self._metadata += ((_ZONE_HEADER, settings.zone),)
+        self._in_other_zones: set[str] = set()
+        self._avoided_until: dict[str, float] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
 
@@ -113,18 +122,22 @@ class Transport:
         """Sends the request at most once, and waits at most `timeout` and `request_timeout`."""
         timeout = min(timeout, self.settings.request_timeout)
         deadline = time.monotonic() + timeout
-        address = prefer if self._is_connected(prefer) else self.settings.addresses[self._current]
+        address = prefer if self._is_connected(prefer) else self._choose_address()
         channel = await self._connect(address, min(timeout, _CONNECT_TIMEOUT))
         method: grpc.aio.UnaryUnaryMultiCallable[Message, Response]
         method = channel.unary_unary(_path(request), type(request).SerializeToString, response.FromString)
         try:
-            return await method(request, timeout=deadline - time.monotonic(), metadata=self._metadata)
+            call = method(request, timeout=deadline - time.monotonic(), metadata=self._metadata)
+            result = await call
+            if self.settings.zone and (await call.initial_metadata()).get(_ZONE_HEADER) != self.settings.zone:
+                self._in_other_zones.add(address)
+            return result
         except grpc.aio.AioRpcError as error:
             raise self._failed(address, call_error(error, address, is_write=effect is not Effect.NONE)) from None
 
     async def watch(self, request: v1.WatchShardsRequest) -> AsyncGenerator[v1.WatchShardsEvent, None]:
         """Yields the events of one watch, without retries."""
-        address = self.settings.addresses[self._current]
+        address = self._choose_address()
         channel = await self._connect(address, _CONNECT_TIMEOUT)
         method: grpc.aio.UnaryStreamMultiCallable[Message, v1.WatchShardsEvent]
         method = channel.unary_stream(
@@ -156,6 +169,17 @@ class Transport:
         for error in closed:
             if error is not None:
                 raise error
+
+    def _choose_address(self) -> str:
+        """The current endpoint. If that is in another zone, a connected one that may be in the client's replaces it."""
+        addresses = self.settings.addresses
+        if addresses[self._current] in self._in_other_zones:
+            for index, address in enumerate(addresses):
+                is_avoided = time.monotonic() < self._avoided_until.get(address, 0.0)
+                if address not in self._in_other_zones and not is_avoided and self._is_connected(address):
+                    self._current = index
+                    break
+        return addresses[self._current]
 
     def _is_connected(self, address: str) -> bool:
         """Whether it is an endpoint with a connection. If there is none yet, one is begun."""
@@ -199,6 +223,7 @@ class Transport:
         """Moves on to the next endpoint if another node may do better."""
         log.debug("a call to %s failed: %s", address, error)
         if error.retryable and error.reason != "THROTTLED" and self.settings.addresses[self._current] == address:
+            self._avoided_until[address] = time.monotonic() + _AVOID_TIME
             self._current = (self._current + 1) % len(self.settings.addresses)
         return error
 

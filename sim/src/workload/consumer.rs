@@ -6,7 +6,7 @@ use braid_client::{Client, Consumer, ConsumerOptions, Error, Position, ShardReco
 use braid_env::time::{self, Instant};
 use braid_stream::IteratorKind;
 
-use super::producer::{options, reason_of};
+use super::producer::reason_of;
 use super::spec::ConsumerSpec;
 use super::{Actor, RETRY};
 use crate::history::{Call, Failed, Page, Reason, Recorder, Returned, Seen, Via};
@@ -15,7 +15,7 @@ use crate::payload::Payload;
 pub async fn work(mut actor: Actor, spec: ConsumerSpec) {
     while !actor.is_over() {
         let endpoints = actor.scene.endpoints.clone();
-        if let Ok(client) = Client::connect(endpoints, options(actor.spec.deadline_ms)).await {
+        if let Ok(client) = Client::connect(endpoints, actor.reader_options()).await {
             consume(&mut actor, &spec, client).await;
         }
         actor.rest(RETRY).await;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use braid_client::{Client, Error, ErrorKind, GroupConsumer, GroupOptions, Reason};
 use braid_env::time::{self, Instant};
 
-use super::producer::options;
 use super::spec::MemberSpec;
 use super::{Actor, RETRY};
 use crate::history::{GroupBatch, Note, Recorder};
@@ -22,7 +21,7 @@ pub async fn work(mut actor: Actor, spec: MemberSpec) {
     while !actor.is_over() {
         run += 1;
         let endpoints = actor.scene.endpoints.clone();
-        let Ok(client) = Client::connect(endpoints, options(actor.spec.deadline_ms)).await else {
+        let Ok(client) = Client::connect(endpoints, actor.reader_options()).await else {
             actor.rest(RETRY).await;
             continue;
         };

@@ -49,6 +49,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
+use braid_client::ClientOptions;
 use braid_env::seam::Seams;
 use braid_env::task;
 use braid_env::time::{self, Instant};
@@ -69,6 +70,7 @@ pub use upgrade::{Restart, UpgradePace, upgrade};
 pub use upkeep::{Chore, do_chore};
 
 use crate::history::{Admin, ClientId, Reason, Recorder};
+use crate::world::zone_name;
 use knowledge::Knowledge;
 use node_client::NodeClient;
 
@@ -242,6 +244,14 @@ impl Actor {
             scene: scene.clone(),
             spec: spec.clone(),
         }
+    }
+
+    /// The library's options for a reader. Three of four name a zone.
+    fn reader_options(&self) -> ClientOptions {
+        let mut options = producer::options(self.spec.deadline_ms);
+        let zone = (self.spec.seed % 4) as usize;
+        options.zone = (zone < 3).then(|| zone_name(zone));
+        options
     }
 
     fn is_over(&self) -> bool {

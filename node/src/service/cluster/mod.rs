@@ -15,7 +15,7 @@ use std::time::Duration;
 use braid_env::time::Instant;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::{Catalog, ClusterKeyName, Node};
-use braid_stream::ids::{GroupId, NodeId, StreamId};
+use braid_stream::ids::{GroupId, NodeId, StreamId, Zone};
 use braid_stream::name::StreamName;
 
 use super::shares::Shares;
@@ -42,6 +42,8 @@ pub struct Cluster {
     pub clock: NodeClock,
     pub metrics: Arc<NodeMetrics>,
     pub shares: Shares,
+    /// This node's zone.
+    pub zone: Zone,
     deadline: Duration,
 }
 
@@ -57,7 +59,8 @@ impl Cluster {
     ) -> Cluster {
         let router = Router::new(membership);
         let nodes = Nodes::new(dialer, router.clone());
-        Cluster { router, nodes, clock, metrics, shares, deadline: Duration::from_millis(config.request_deadline_ms) }
+        let deadline = Duration::from_millis(config.request_deadline_ms);
+        Cluster { router, nodes, clock, metrics, shares, zone: config.zone.clone(), deadline }
     }
 
     /// The longest that a call may take.
@@ -127,6 +130,14 @@ impl Cluster {
     pub fn leader_of(&self, group: GroupId) -> Option<(NodeId, Option<String>)> {
         let node = self.router.leader(group)?;
         Some((node, self.router.client_address(node)))
+    }
+
+    /// The addresses at which the zone's nodes serve clients.
+    pub fn addresses_in(&self, zone: &str) -> Vec<String> {
+        self.in_catalog(|catalog| {
+            let nodes = catalog.places().into_keys().map(|id| &catalog.nodes()[&id]);
+            nodes.filter(|node| node.zone.as_str() == zone).map(|node| node.addresses.client.clone()).collect()
+        })
     }
 
     /// `None` if the stream is deleted.
