@@ -119,7 +119,7 @@ async fn garbage_on_every_port() {
     cluster.stop_all().await;
 }
 
-async fn metrics_page(address: &str) -> String {
+pub async fn metrics_page(address: &str) -> String {
     let mut stream = braid_env::net::connect(address).await.unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     let mut page = String::new();

@@ -39,3 +39,4 @@ mod support;
 mod tls;
 mod upgrade;
 mod waiting;
+mod zones;
