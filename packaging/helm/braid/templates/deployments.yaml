@@ -32,6 +32,8 @@ spec:
         - name: {{ $name }}
           {{- include "braid.container" $component | nindent 10 }}
             - { name: BRAID_CA, value: /etc/braid/ca/ca.pem }
+            - name: BRAID_CLIENT_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
           args:
             - {{ $name }}
             {{- if $config }}

@@ -9,6 +9,10 @@ metadata: {{- include "braid.metadata" (list $ $name) | nindent 2 }}
   annotations: {{ toJson $values.service.annotations }}
 spec:
   type: {{ $values.service.type }}
+  {{- if eq $name "node" }}
+  # A client gets a node in its own zone while one is ready, and that node reads from its zone's replicas.
+  trafficDistribution: PreferSameZone
+  {{- end }}
   selector: {{- include "braid.labels" (list $ $name) | nindent 4 }}
   ports:
     {{- range $port, $number := $ports }}
