@@ -1,9 +1,12 @@
 //! Every answer is one that the contract allows: well-formed, and never INTERNAL.
 //!
-//! A node may report damaged bytes only in a run that damages some.
+//! A node may report damaged bytes only in a run that damages some. The clients poll only with iterators that the cluster has
+//! issued, so no node may call their position invalid, however far behind its replica is.
+
+use std::collections::BTreeSet;
 
 use super::{Bounds, Checker, Violation};
-use crate::history::{Failed, History, Note, Outcome, Reason, Returned, What};
+use crate::history::{Call, Failed, History, Note, Outcome, Reason, Returned, What};
 
 pub const CHECKER: Checker = Checker {
     name: "answers",
@@ -14,8 +17,18 @@ pub const CHECKER: Checker = Checker {
 pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
     let fault = |reason: Reason| reason == Reason::Internal || (reason == Reason::Damaged && !bounds.damaged);
     let mut wrong = Vec::new();
+    let mut polls = BTreeSet::new();
     for event in &history.events {
         let what = match &event.what {
+            What::Invoked { op, call: Call::Records { .. }, .. } => {
+                polls.insert(*op);
+                continue;
+            }
+            What::Returned { op, with: Returned::Failed(Failed { reason: Reason::InvalidArgument, why, .. }) }
+                if polls.contains(op) =>
+            {
+                format!("{op} polled with the cluster's own iterator, and was refused: {why}")
+            }
             What::Note(Note::Malformed { op, why }) => format!("{op} was answered with nonsense: {why}"),
             What::Returned { op, with: Returned::Failed(Failed { reason, why, .. }) } if fault(*reason) => {
                 format!("{op} was answered {}: {why}", reason.as_str_name())

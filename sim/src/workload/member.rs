@@ -6,6 +6,7 @@ use std::time::Duration;
 use braid_client::{Client, Error, ErrorKind, GroupConsumer, GroupOptions, Reason};
 use braid_env::time::{self, Instant};
 
+use super::producer::options;
 use super::spec::MemberSpec;
 use super::{Actor, RETRY};
 use crate::history::{GroupBatch, Note, Recorder};
