@@ -545,6 +545,7 @@ mod tests {
             place: None,
             partition_key: String::new(),
             data: Bytes::new(),
+            metadata: Default::default(),
         };
         let whole = ShardRecords {
             shard: ShardId(0),

@@ -46,7 +46,12 @@ pub(super) struct Connections {
 
 impl Connections {
     /// `tls`: the trusted CA, if the nodes use TLS.
-    pub(super) fn new(connect_timeout: Duration, tls: Option<ClientTls>, key: Option<&AccessKey>, zone: Option<&Zone>) -> Connections {
+    pub(super) fn new(
+        connect_timeout: Duration,
+        tls: Option<ClientTls>,
+        key: Option<&AccessKey>,
+        zone: Option<&Zone>,
+    ) -> Connections {
         let authorization = key.map(AccessKey::header);
         let zone = zone.map(|zone| HeaderValue::from_str(zone.as_str()).expect("a zone's name is printable ASCII"));
         Connections { connect_timeout, tls, authorization, zone, channels: Mutex::new(BTreeMap::new()) }

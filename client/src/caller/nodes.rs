@@ -72,7 +72,8 @@ impl Nodes {
     pub fn address_in_zone(&self, group: Option<GroupId>, now: Instant) -> Option<String> {
         let state = self.lock();
         let has_recovered = |until: &Option<Instant>| until.is_none_or(|until| now >= until);
-        let working = state.in_zone.iter().filter(|(address, until)| has_recovered(until) && !state.is_avoided(address, now));
+        let working =
+            state.in_zone.iter().filter(|(address, until)| has_recovered(until) && !state.is_avoided(address, now));
         let working: Vec<&String> = working.map(|(address, _)| address).collect();
         let leader = group.and_then(|group| state.leaders.get(&group)).filter(|leader| working.contains(leader));
         let index = group.map_or(0, |group| group.0 as usize).checked_rem(working.len())?;

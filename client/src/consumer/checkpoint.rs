@@ -160,6 +160,7 @@ mod tests {
             place: None,
             partition_key: String::new(),
             data: Bytes::new(),
+            metadata: Default::default(),
         };
         ShardRecords {
             shard: ShardId(shard),

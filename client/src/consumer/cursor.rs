@@ -137,6 +137,7 @@ mod tests {
             place: None,
             partition_key: String::new(),
             data: Bytes::new(),
+            metadata: Default::default(),
         };
         offsets.iter().map(record).collect()
     }

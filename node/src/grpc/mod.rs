@@ -133,7 +133,8 @@ impl Api {
     /// Tells a client that has named its zone where it can read. It needs no permission for that, as for the leaders' addresses.
     fn describe_zone(&self, client_zone: &str, metadata: &mut MetadataMap) {
         let cluster = &self.service.cluster;
-        let values = [(ZONE_HEADER, cluster.zone.to_string()), (ZONE_NODES_HEADER, cluster.addresses_in(client_zone).join(","))];
+        let values =
+            [(ZONE_HEADER, cluster.zone.to_string()), (ZONE_NODES_HEADER, cluster.addresses_in(client_zone).join(","))];
         for (key, value) in values {
             if let Ok(value) = value.parse() {
                 metadata.insert(key, value);

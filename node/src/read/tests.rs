@@ -160,7 +160,9 @@ fn an_answer_has_the_same_records_one_by_one_and_encoded_without_explicit_hash_k
         assert!(offsets.eq(from..from + count));
         assert_eq!(gathered.records.last_number().unwrap().offset.advance(1), gathered.next);
         assert_eq!(gathered.records.cost(), cost(count, 2 * count as u64));
-        let encoded = EncodedRecords::parse(gathered.records.encode().flat_map(|(_, bytes)| bytes).collect()).unwrap();
+        let encoded =
+            EncodedRecords::parse(gathered.records.encode(Accepted::default()).flat_map(|piece| piece.bytes).collect())
+                .unwrap();
         assert!(encoded.records().eq(expected.iter().map(|text| record(text))), "{count} from {from}");
     }
 }
@@ -170,8 +172,8 @@ fn slices_stay_in_their_entries_buffers() {
     let entries = [entry(1, 0, &["a", "b", "c"]), entry(2, 3, &["d"])];
     let mut gathered = Gathered::new(Offset(1), budget(100, 1 << 20));
     entries.iter().for_each(|(log, slice)| gathered.take(&extent(4), slice, log, none).unwrap());
-    assert_eq!(gathered.records.encode().count(), 2);
-    for ((log, _), (_, bytes)) in entries.iter().zip(gathered.records.encode()) {
+    assert_eq!(gathered.records.encode(Accepted::default()).count(), 2);
+    for ((log, _), Piece { bytes, .. }) in entries.iter().zip(gathered.records.encode(Accepted::default())) {
         assert!(log.payload().as_ptr_range().contains(&bytes.as_ptr()));
     }
 }

@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_shared_call_keeps_to_the_limits_of_one_call() {
-        let destination = (NodeId(2), GroupId(1), StreamName::parse("clicks").unwrap());
+        let destination = (NodeId(2), GroupId(1), StreamName::parse("clicks").unwrap(), false);
         for (count, bytes) in [(PUT_RECORDS_MAX / 10, 1), (1, PUT_BYTES_MAX / 10)] {
             let coalescer = Coalescer::default();
             let tasks = (0..12).filter(|_| coalescer.push(&destination, put(count, bytes))).count();
@@ -201,7 +201,7 @@ mod tests {
     fn the_pause_grows_with_the_number_of_busy_destinations() {
         let (coalescer, stream) = (Coalescer::default(), StreamName::parse("clicks").unwrap());
         let pause_after = |group| {
-            coalescer.push(&(NodeId(2), GroupId(group), stream.clone()), put(1, 1));
+            coalescer.push(&(NodeId(2), GroupId(group), stream.clone(), false), put(1, 1));
             coalescer.pause()
         };
         let pauses: Vec<Duration> = (1..=30).map(pause_after).collect();

@@ -520,7 +520,7 @@ mod tests {
     #[test]
     fn a_leaders_event_has_the_same_records_in_both_forms() {
         for (encoded, runs) in [(false, 3), (true, 2)] {
-            let message = EventEncoder::new(IteratorKind::TrimHorizon, encoded).encode(event());
+            let message = EventEncoder::new(IteratorKind::TrimHorizon, encoded.then(Accepted::default)).encode(event());
             let records = from_event(message).unwrap().records;
             assert_eq!(Vec::from_iter(records.iter()), Vec::from_iter(event().records.iter()));
             assert_eq!(records.runs().len(), runs);
@@ -540,12 +540,12 @@ mod tests {
             (IteratorKind::AtSequence(number(2)), 5),
             (IteratorKind::AfterSequence(SequenceNumber::beginning(1, 3)), 7),
         ] {
-            let mut encoder = EventEncoder::new(from, false);
+            let mut encoder = EventEncoder::new(from, None);
             let counts = [records(), empty(9), empty(12)].map(|event| encoder.encode(event).missed);
             assert_eq!(counts, [missed, 0, 3], "{from:?}");
         }
         let lost = Event { gap: Some(Offset(5)..Offset(7)), ..records() };
-        assert_eq!(EventEncoder::new(IteratorKind::TrimHorizon, false).encode(lost).missed, 2);
+        assert_eq!(EventEncoder::new(IteratorKind::TrimHorizon, None).encode(lost).missed, 2);
     }
 
     #[test]
