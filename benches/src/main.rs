@@ -8,7 +8,9 @@ mod apis;
 mod comparison;
 mod consumer_groups;
 mod device_store;
+mod json_logs;
 mod kinesis;
+mod proxy;
 mod shards;
 mod tiered;
 

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant, SystemTime};
 use braid_client::{
     Client, ConsumerOptions, NodeId, Position, ProducerOptions, PutRecord, StreamSettings, StreamStorage,
 };
-use braid_env::random;
 use braid_jepsen::cluster::{Cluster, NODES, reserve_address};
 use bytes::Bytes;
 use comfy_table::Table;
 
-use crate::table;
+use crate::{json_logs, table};
 
 const STREAM: &str = "logs";
 const LIVE_STREAM: &str = "live";
@@ -24,9 +23,6 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// jemalloc returns freed memory within this time.
 const ALLOCATOR_DECAY: Duration = Duration::from_secs(12);
-
-/// Far more than a block holds, so that no repeated line helps the compression.
-const LINES: usize = 200_003;
 
 /// What the shards give a consumer by default, in bytes per second.
 const READ_LIMIT: f64 = (SHARDS << 21) as f64;
@@ -45,35 +41,16 @@ struct Bench {
 
 /// Each round writes `bytes` to a new cluster.
 pub async fn run(binary: &Path, bytes: usize) {
-    let lines = Vec::from_iter((0..LINES).map(log_line));
+    let lines = json_logs::lines();
     let mut rows = table(&["", "measured", "compared with", "ratio"]);
-    throughput(binary, &lines, bytes, &mut rows).await;
-    selective_reads(binary, &lines, bytes, &mut rows).await;
-    growth(binary, &lines, bytes / 2, &mut rows).await;
+    throughput(binary, lines, bytes, &mut rows).await;
+    selective_reads(binary, lines, bytes, &mut rows).await;
+    growth(binary, lines, bytes / 2, &mut rows).await;
     println!("{rows}");
 }
 
 fn compare(rows: &mut Table, name: &str, value: f64, base: f64) {
     rows.add_row([name.into(), format!("{value:.1}"), format!("{base:.1}"), format!("{:.2}", value / base)]);
-}
-
-fn log_line(nth: usize) -> Bytes {
-    let pick = |words: &[&'static str]| words[random::below(words.len() as u64) as usize];
-    let line = serde_json::json!({
-        "time": 1_800_000_000_000 + nth as u64 * 3,
-        "level": pick(&["info", "info", "info", "warn", "debug"]),
-        "service": pick(&["checkout", "catalog", "search", "accounts"]),
-        "host": format!("web-{}", random::below(40)),
-        "message": "request completed",
-        "method": pick(&["GET", "GET", "GET", "POST", "PUT"]),
-        "path": format!("/api/v2/{}/{}", pick(&["orders", "products", "users", "carts"]), random::below(100_000)),
-        "status": pick(&["200", "200", "200", "200", "304", "404", "500"]),
-        "duration_ms": random::below(900),
-        "client_ip": format!("10.{}.{}.{}", random::below(4), random::below(256), random::below(256)),
-        "user_agent": pick(&["Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0", "okhttp/4.12.0", "curl/8.14.1"]),
-        "request_id": format!("{:016x}", random::u64()),
-    });
-    line.to_string().into()
 }
 
 async fn throughput(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) {

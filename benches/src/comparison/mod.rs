@@ -17,6 +17,7 @@ pub mod side_by_side;
 mod single_calls;
 mod stress;
 mod writes;
+mod zones;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ use self::machine::CpuTime;
 use self::nats::{Nats, STREAMS};
 use self::results::{Column, Results};
 use self::writes::System;
+use self::zones::Boto3;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -40,6 +42,9 @@ pub struct Args {
     /// The nats-server program to compare with, 2.10 or newer
     #[arg(long, value_name = "PROGRAM")]
     nats: Option<PathBuf>,
+    /// A Python that has boto3, for the parts zones and zone-bytes
+    #[arg(long, value_name = "PROGRAM", default_value = "python3")]
+    python: PathBuf,
     /// Rounds for each system, 1 to 100; failover and overload run only in the first
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -88,6 +93,10 @@ enum Part {
     Failover,
     /// Twice the load that the cluster can take
     Overload,
+    /// JSON logs across zones: zone-bytes, and the speed over distant or narrow links
+    Zones,
+    /// Bytes between zones and on disk, per byte of JSON logs
+    ZoneBytes,
 }
 
 /// What one round measures.
@@ -96,12 +105,20 @@ struct Plan {
     parts: Vec<Part>,
     is_first: bool,
     duration: Duration,
+    boto3: Boto3,
 }
 
 impl Plan {
     fn has(&self, part: Part) -> bool {
         let is_slow = matches!(part, Part::Failover | Part::Overload);
-        (self.parts.is_empty() || self.parts.contains(&part)) && (self.is_first || !is_slow)
+        let is_implied = part == Part::ZoneBytes && self.parts.contains(&Part::Zones);
+        let is_chosen = self.parts.is_empty() || self.parts.contains(&part) || is_implied;
+        is_chosen && (self.is_first || !is_slow)
+    }
+
+    /// Whether a part needs servers without proxies.
+    fn needs_loopback(&self) -> bool {
+        self.parts != [Part::ZoneBytes]
     }
 }
 
@@ -113,13 +130,18 @@ enum Contender<'a> {
 }
 
 pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
-    let mut plan = Plan { parts: args.parts.clone(), is_first: true, duration: Duration::from_secs(args.seconds) };
+    let boto3 = Boto3 { python: args.python.clone() };
+    let duration = Duration::from_secs(args.seconds);
+    let mut plan = Plan { parts: args.parts.clone(), is_first: true, duration, boto3 };
     if !args.setting.is_empty() && plan.has(Part::Overload) {
         return Err("--setting does not reach the cluster of the part overload: name the others with --parts".into());
     }
     let mut results = Results::default();
     results.setup.insert("machine".into(), machine::describe()?);
     results.setup.insert("rounds".into(), format!("{} of {} s per measurement", args.rounds, args.seconds));
+    if plan.has(Part::ZoneBytes) {
+        results.setup.insert("boto3".into(), plan.boto3.version()?);
+    }
     let contenders = contenders(program, args, &plan);
     for (name, contender) in &contenders {
         results.setup.insert(name.clone(), contender.describe()?);
@@ -154,7 +176,7 @@ fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String
         all.push((name, Contender::Braid { program, settings: String::new() }));
     }
     if let Some(program) = &args.nats
-        && [Part::Lone, Part::Rates, Part::Batched].into_iter().any(|part| plan.has(part))
+        && [Part::Lone, Part::Rates, Part::Batched, Part::ZoneBytes].into_iter().any(|part| plan.has(part))
     {
         all.push(("NATS, no fsync".into(), Contender::Nats { program, sync_interval: "2m" }));
         all.push(("NATS, fsync always".into(), Contender::Nats { program, sync_interval: "always" }));
@@ -198,7 +220,12 @@ impl Contender<'_> {
     async fn measure(&self, plan: &Plan, column: &mut Column<'_>) {
         match self {
             Contender::Braid { program, settings } => {
-                measure_braid(Braid::start(program, settings).await, plan, column).await;
+                if plan.needs_loopback() {
+                    measure_braid(Braid::start(program, settings).await, plan, column).await;
+                }
+                if plan.has(Part::ZoneBytes) {
+                    zones::measure_braid(program, settings, plan, column).await;
+                }
                 if plan.has(Part::Secured) {
                     let braid = secured::start(program, settings).await;
                     writes::batched(&braid, "batched, 1 KiB, TLS", writes::RECORD_BYTES, plan.duration, column).await;
@@ -209,7 +236,12 @@ impl Contender<'_> {
                 }
             }
             Contender::Nats { program, sync_interval } => {
-                writes::measure(&Nats::start(program, sync_interval).await, plan, column).await;
+                if plan.needs_loopback() {
+                    measure_nats(Nats::start(program, sync_interval).await, plan, column).await;
+                }
+                if plan.has(Part::ZoneBytes) {
+                    zones::measure_nats(program, sync_interval, plan, column).await;
+                }
             }
             Contender::Bare => {
                 let bare = Bare::start().await;
@@ -237,6 +269,9 @@ async fn measure_braid(mut braid: Braid, plan: &Plan, column: &mut Column<'_>) {
         column.add("idle: % of a core per node", 100.0 * share);
     }
     writes::measure(&braid, plan, column).await;
+    if plan.has(Part::Zones) {
+        zones::on_loopback(&braid, plan.duration, column).await;
+    }
     if plan.has(Part::WholeBatches) {
         writes::whole_batches(&braid, plan.duration, column).await;
     }
@@ -257,6 +292,13 @@ async fn measure_braid(mut braid: Braid, plan: &Plan, column: &mut Column<'_>) {
     }
     if plan.has(Part::Failover) {
         stress::failover(&mut braid, column).await;
+    }
+}
+
+async fn measure_nats(nats: Nats, plan: &Plan, column: &mut Column<'_>) {
+    writes::measure(&nats, plan, column).await;
+    if plan.has(Part::Zones) {
+        zones::on_loopback(&nats, plan.duration, column).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Three NATS servers with JetStream on loopback, and streams with three replicas in files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -24,34 +24,62 @@ const UNACKNOWLEDGED_MAX: usize = 1 << 20;
 pub struct Nats {
     servers: Vec<Child>,
     /// One for each server.
-    contexts: Vec<Context>,
-    _dir: tempfile::TempDir,
+    pub contexts: Vec<Context>,
+    dir: tempfile::TempDir,
 }
 
 impl Nats {
     /// `sync_interval`: JetStream's setting. By default it is "2m": an acknowledgement waits for no fsync.
     pub async fn start(program: &Path, sync_interval: &str) -> Nats {
+        Nats::start_with(program, sync_interval, "", |_, address| address.to_owned()).await
+    }
+
+    /// `route_settings` go into the block `cluster`. `advertise` gets a server's index and the address that it listens on for
+    /// routes, and returns the address for the other servers.
+    pub async fn start_with(
+        program: &Path,
+        sync_interval: &str,
+        route_settings: &str,
+        mut advertise: impl FnMut(usize, &str) -> String,
+    ) -> Nats {
         let dir = tempfile::tempdir().expect("a directory for the servers");
+        let mut nats = Nats { servers: Vec::new(), contexts: Vec::new(), dir };
         let addresses = || -> Vec<_> { (0..NODES).map(|_| reserve_address().expect("a free port")).collect() };
-        let (clients, peers) = (addresses(), addresses());
-        let routes: Vec<String> = peers.iter().map(|peer| format!("nats://{peer}")).collect();
-        let start = |nth: usize| {
-            let (store, config) = (dir.path().join(nth.to_string()), dir.path().join(format!("{nth}.conf")));
+        let clients = addresses();
+        let peers = addresses();
+        let advertised = Vec::from_iter(peers.iter().enumerate().map(|(nth, peer)| advertise(nth, peer)));
+        for nth in 0..NODES {
+            let others = advertised.iter().filter(|peer| **peer != advertised[nth]);
+            let routes = Vec::from_iter(others.map(|peer| format!("nats://{peer}")));
+            let store = nats.store_dir(nth);
             let text = format!(
                 "server_name: n{nth}\nlisten: {:?}\njetstream {{ store_dir: {store:?}, sync_interval: {sync_interval:?} }}\n\
-                 cluster {{ name: bench, listen: {:?}, routes: {routes:?} }}\n",
-                clients[nth], peers[nth]
+                 cluster {{ name: bench, listen: {:?}, advertise: {:?}, routes: {routes:?}\n{route_settings}\n}}\n",
+                clients[nth], peers[nth], advertised[nth]
             );
+            let config = store.with_extension("conf");
             std::fs::write(&config, text).expect("a configuration");
-            Command::new(program).arg("--config").arg(config).stderr(Stdio::null()).spawn().expect("nats-server runs")
-        };
-        let mut nats = Nats { servers: (0..NODES).map(start).collect(), contexts: Vec::new(), _dir: dir };
+            let server = Command::new(program).arg("--config").arg(config).stderr(Stdio::null()).spawn();
+            nats.servers.push(server.expect("nats-server runs"));
+        }
         for address in &clients {
             let client = retry("connect", || ConnectOptions::new().connect(address)).await;
             let builder = ContextBuilder::new().max_ack_inflight(UNACKNOWLEDGED_MAX).timeout(Duration::from_secs(10));
             nats.contexts.push(builder.build(client));
         }
         nats
+    }
+
+    pub fn store_dir(&self, server: usize) -> PathBuf {
+        self.dir.path().join(server.to_string())
+    }
+
+    /// Creates a stream. Returns the index of the server that leads it.
+    pub async fn create(&self, name: &str, compression: Option<stream::Compression>) -> usize {
+        let config = stream::Config { name: name.to_owned(), num_replicas: NODES, compression, ..Default::default() };
+        let created = retry("create a stream", || self.contexts[0].create_stream(config.clone())).await;
+        let leader = created.cached_info().cluster.as_ref().and_then(|cluster| cluster.leader.as_deref());
+        leader.and_then(|name| name.strip_prefix('n')?.parse().ok()).expect("a leader")
     }
 }
 
@@ -62,11 +90,8 @@ impl System for Nats {
         let mut streams = Vec::new();
         for nth in 0..STREAMS {
             let name = format!("{name}-{nth}");
-            let config = stream::Config { name: name.clone(), num_replicas: NODES, ..Default::default() };
-            let created = retry("create a stream", || self.contexts[0].create_stream(config.clone())).await;
             // Like Braid's producer, this one talks to the leader.
-            let leader = created.cached_info().cluster.as_ref().and_then(|cluster| cluster.leader.as_deref());
-            let leader: usize = leader.and_then(|name| name.strip_prefix('n')?.parse().ok()).expect("a leader");
+            let leader = self.create(&name, None).await;
             streams.push((self.contexts[leader].clone(), Subject::from(name)));
         }
         NatsPublisher(streams)
@@ -86,7 +111,7 @@ impl Drop for Nats {
     }
 }
 
-pub struct NatsPublisher(Vec<(jetstream::Context, Subject)>);
+pub struct NatsPublisher(pub Vec<(jetstream::Context, Subject)>);
 
 impl Publisher for NatsPublisher {
     async fn publish(&self, nth: u64, data: Bytes) -> BoxFuture<'static, bool> {

@@ -120,7 +120,8 @@ fn median(samples: &[f64]) -> f64 {
 /// No more digits than the noise leaves.
 fn rounded(value: f64) -> String {
     match value {
-        ..10.0 => format!("{value:.1}"),
+        ..1.0 => format!("{value:.2}"),
+        1.0..10.0 => format!("{value:.1}"),
         10.0..1_000.0 => format!("{value:.0}"),
         _ => format!("{:.0}", (value / 100.0).round() * 100.0),
     }
