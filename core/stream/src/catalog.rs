@@ -46,9 +46,10 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod warm;
 mod write_modes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use braid_probe::{Mark, reachable};
 use serde::{Deserialize, Serialize};
@@ -124,6 +125,8 @@ pub struct Catalog {
     safeguards: Safeguards,
     resources: Resources,
     packing: Packing,
+    /// The streams whose warm throughput counts.
+    warm_streams: BTreeSet<StreamId>,
     shard_moves: BTreeMap<StreamId, ShardMoves>,
     topology: Topology,
     procedures: Procedures,

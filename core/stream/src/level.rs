@@ -48,6 +48,7 @@
 //! | 19 | sources that track their tables, or reload one; deliveries that copy a database; Iceberg's OAuth settings |
 //! | 20 | alerts; signed webhooks; calendar windows; upserts by version; dashboards with units, thresholds and sizes |
 //! | 21 | compressed slices, by default in new streams; records with metadata; streams that distribute records evenly |
+//! | 21 | a request for warm throughput splits shards, and autoscaling keeps them |
 
 use std::fmt;
 

@@ -265,6 +265,17 @@ impl Limits {
             false => PUT_BYTES_MAX,
         }
     }
+
+    /// The number of shards that take `mibps` of writes together, but no more than a stream may have.
+    pub fn shards_for(&self, mibps: u32) -> u32 {
+        let shards = (u64::from(mibps) * MIB).div_ceil(self.write_bytes_per_s);
+        shards.min(SHARDS_PER_STREAM_MAX.into()) as u32
+    }
+
+    /// The writes that `shards` take together, in whole MiB/s.
+    pub fn write_mibps(&self, shards: u32) -> u32 {
+        u32::try_from(self.write_bytes_per_s.saturating_mul(shards.into()) / MIB).unwrap_or(u32::MAX)
+    }
 }
 
 impl Default for Limits {

@@ -664,8 +664,6 @@ def attributes(endpoints):
     refused("ValidationException", kinesis.update_stream_warm_throughput, StreamName="s", WarmThroughputMiBps=100)
     kinesis.update_stream_mode(StreamARN=arn, StreamModeDetails={"StreamMode": "ON_DEMAND"})
     equal(kinesis.active("s")["StreamModeDetails"], {"StreamMode": "ON_DEMAND"})
-    answer = kinesis.update_stream_warm_throughput(StreamName="s", WarmThroughputMiBps=100)
-    equal(answer["WarmThroughput"], {"TargetMiBps": 100, "CurrentMiBps": 100})
     text = refused(
         "ValidationException", kinesis.split_shard, StreamName="s", ShardToSplit="shardId-000000000000", NewStartingHashKey="9"
     )
@@ -679,6 +677,16 @@ def attributes(endpoints):
     kinesis.active("s")
     kinesis.update_stream_mode(StreamARN=arn, StreamModeDetails={"StreamMode": "PROVISIONED"})
     equal(kinesis.active("s")["StreamModeDetails"], {"StreamMode": "PROVISIONED"})
+
+    kinesis.create_stream(StreamName="w", StreamModeDetails={"StreamMode": "ON_DEMAND"}, WarmThroughputMiBps=5)
+    equal(kinesis.active("w")["WarmThroughput"], {"TargetMiBps": 5, "CurrentMiBps": 5})
+    equal(len(kinesis.list_shards(StreamName="w")["Shards"]), 5)
+    answer = kinesis.update_stream_warm_throughput(StreamName="w", WarmThroughputMiBps=10)
+    equal(answer["WarmThroughput"], {"TargetMiBps": 10, "CurrentMiBps": 5})
+    found = kinesis.active("w")
+    equal((found["OpenShardCount"], found["WarmThroughput"]["CurrentMiBps"]), (10, 10))
+    answer = kinesis.update_stream_warm_throughput(StreamName="w", WarmThroughputMiBps=1)
+    equal(answer["WarmThroughput"], {"TargetMiBps": 1, "CurrentMiBps": 10})
 
     status = "MinimumThroughputBillingCommitment"
     equal(kinesis.describe_account_settings()[status]["Status"], "DISABLED")

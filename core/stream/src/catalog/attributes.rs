@@ -31,7 +31,7 @@ pub struct Attributes {
     /// The id of the encryption key that the owner chose. `None` if none.
     pub encryption_key: Option<String>,
     pub shard_metrics: BTreeSet<ShardMetric>,
-    /// The throughput that the owner wants the stream to be ready for, in MiB/s.
+    /// The throughput that the owner wants the stream to be ready for, in MiB/s. `warm.rs` acts on it.
     pub warm_mibps: Option<u32>,
     pub consumers: BTreeMap<ConsumerName, Consumer>,
 }
@@ -196,6 +196,11 @@ impl Catalog {
         if leaves_on_demand {
             // The shards stay unchanged. Only the bounds that narrowed the on-demand mode's are removed.
             self.changes.autoscale.remove(&id);
+            self.warm_streams.remove(&id);
+        }
+        if let AttributeChange::WarmThroughput { mibps } = *change {
+            // This may still refuse the command, which has changed nothing so far.
+            self.warm_up(id, mibps, at_ms)?;
         }
         self.change_other_sections(id, change);
         self.head.last_time_ms = at_ms;

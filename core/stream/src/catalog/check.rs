@@ -183,6 +183,7 @@ impl Catalog {
         self.check_write_modes(&mut found);
         self.check_quotas(&mut found);
         self.check_stream_keys(&mut found);
+        self.check_warm_streams(&mut found);
         self.check_resources(&mut found);
         self.check_documents(&mut found);
         found

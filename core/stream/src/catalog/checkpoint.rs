@@ -72,7 +72,8 @@ const TENANCY: u8 = 21;
 const ROLES: u8 = 22;
 const STORAGE_QUOTAS: u8 = 23;
 const WRITE_MODES: u8 = 24;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=WRITE_MODES;
+const WARM_STREAMS: u8 = 25;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=WARM_STREAMS;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -105,6 +106,7 @@ impl Catalog {
         sections::write(&mut out, ROLES, &self.access.roles);
         sections::write(&mut out, STORAGE_QUOTAS, &self.storage_quotas);
         sections::write(&mut out, WRITE_MODES, &self.write_modes);
+        sections::write(&mut out, WARM_STREAMS, &self.warm_streams);
         Bytes::from(out)
     }
 
@@ -141,6 +143,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         safeguards: found.read(SAFEGUARDS)?,
         resources: found.read(RESOURCES)?,
         packing: found.read(PACKING)?,
+        warm_streams: found.read(WARM_STREAMS)?,
         shard_moves: found.read(SHARD_MOVES)?,
         topology: found.read(TOPOLOGY)?,
         procedures: found.read(PROCEDURES)?,
@@ -195,6 +198,7 @@ impl Flat {
         assert!(it.procedures == Procedures::default(), "there are no procedures before level 17");
         assert!(it.storage_quotas.is_empty(), "there are no quotas on stored bytes before level 18");
         assert!(it.write_modes == WriteModes::default(), "there are no write modes before level 21");
+        assert!(it.warm_streams.is_empty(), "warm throughput has no effect before level 21");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -261,6 +265,7 @@ impl Flat {
             safeguards: Safeguards::default(),
             resources: Resources::default(),
             packing: Packing::default(),
+            warm_streams: BTreeSet::new(),
             shard_moves: BTreeMap::new(),
             topology: Topology::default(),
             procedures: Procedures::default(),

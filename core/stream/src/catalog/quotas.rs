@@ -84,7 +84,7 @@ impl Catalog {
     }
 
     /// The shards that are open once the changes under way are done.
-    fn planned_shards(&self, stream: &Stream) -> u32 {
+    pub(super) fn planned_shards(&self, stream: &Stream) -> u32 {
         let open = stream.shards.values().filter(|shard| shard.is_open()).count();
         match (stream.status, self.scaling(stream.id), self.change(stream.id)) {
             (StreamStatus::Deleting, ..) => 0,

@@ -82,6 +82,7 @@ impl Catalog {
             safeguards,
             resources: self.resources.paused(),
             packing: self.packing,
+            warm_streams: self.warm_streams,
             shard_moves: self.shard_moves,
             topology: self.topology.restored(),
             // Every replica is restored whole, and the new nodes have yet to show which cluster key they share.

@@ -75,14 +75,21 @@ impl Catalog {
     /// within the bounds that were set for it, or else within the mode's own. These are derived from the mode, so there
     /// is no second copy that could disagree with it.
     pub fn autoscale(&self, stream: StreamId) -> Option<Bounds> {
-        let set = self.changes.autoscale.get(&stream).copied();
-        set.or_else(|| match self.streams.by_id.get(&stream)? {
-            it if it.mode == StreamMode::OnDemand => {
-                let open = u32::try_from(open(it).len()).unwrap_or(u32::MAX);
-                Some(Bounds { min: SHARDS_ON_DEMAND, max: open.clamp(SHARDS_ON_DEMAND_MAX, SHARDS_PER_STREAM_MAX) })
-            }
-            _ => None,
-        })
+        let stream = self.streams.by_id.get(&stream)?;
+        match stream.mode {
+            StreamMode::OnDemand => Some(self.on_demand_bounds(stream, self.warm_shards(stream.id))),
+            StreamMode::Provisioned => self.changes.autoscale.get(&stream.id).copied(),
+        }
+    }
+
+    /// Warm throughput raises the lower bound to `warm_shards`, but never above an upper bound that the owner has set.
+    /// The mode's own upper bound leaves room for twice the warm throughput.
+    pub(super) fn on_demand_bounds(&self, stream: &Stream, warm_shards: u32) -> Bounds {
+        let Bounds { min, max } = self.changes.autoscale.get(&stream.id).copied().unwrap_or_else(|| {
+            let wanted = u32::try_from(open(stream).len()).unwrap_or(u32::MAX).max(2 * warm_shards);
+            Bounds { min: SHARDS_ON_DEMAND, max: wanted.clamp(SHARDS_ON_DEMAND_MAX, SHARDS_PER_STREAM_MAX) }
+        });
+        Bounds { min: min.max(warm_shards.min(max)), max }
     }
 
     pub(super) fn set_autoscale(&mut self, command: &SetAutoscale) -> Result<CatalogReply, StreamError> {

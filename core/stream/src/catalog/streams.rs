@@ -191,6 +191,7 @@ impl Catalog {
         self.changes.forgetting.remove(&id);
         self.shard_moves.remove(&id);
         self.changes.autoscale.remove(&id);
+        self.warm_streams.remove(&id);
         self.attributes.streams.remove(&id);
         self.storage.local_retention_ms.remove(&id);
         self.stream_keys.0.remove(&id);

@@ -6,6 +6,7 @@ mod reconcile;
 mod resources;
 mod safeguards;
 mod tenants;
+mod warm;
 
 use std::collections::BTreeSet;
 
@@ -125,7 +126,7 @@ fn attribute_changes() -> impl Strategy<Value = AttributeChange> {
         any::<bool>().prop_map(|on_demand| AttributeChange::Mode {
             mode: if on_demand { StreamMode::OnDemand } else { StreamMode::Provisioned },
         }),
-        any::<u32>().prop_map(|mibps| AttributeChange::WarmThroughput { mibps }),
+        (0..12u32).prop_map(|mibps| AttributeChange::WarmThroughput { mibps }),
         (name(), tags()).prop_map(|(name, tags)| AttributeChange::Register { name, tags }),
         name().prop_map(|name| AttributeChange::Deregister { name }),
         option::of("[a-z]").prop_map(|name| AttributeChange::OnlyProducer {

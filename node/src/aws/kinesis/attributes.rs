@@ -13,8 +13,10 @@ use super::KinesisCall;
 use super::consumers::consumer_name;
 use super::error::{Subject, of_call};
 use super::names::{Consumer, Named, Resource, is_tag_text};
+use super::streams::open_shards;
 use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::value::{self, Structure, Value};
+use crate::routing::StreamRoutes;
 use crate::service::{AccountUse, Changed};
 
 /// Kinesis' names of the metrics.
@@ -215,7 +217,8 @@ impl KinesisCall<'_> {
     pub(super) async fn update_warm_throughput(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
         let mibps = warm(input.integer("WarmThroughputMiBps").expect("validated to be there"))?;
-        if self.described(&stream).await?.stream.mode != StreamMode::OnDemand {
+        let routes = self.described(&stream).await?;
+        if routes.stream.mode != StreamMode::OnDemand {
             return Err(Fault::validation(&format!(
                 "Stream {} under account {} is not in ON_DEMAND mode.",
                 stream.local(),
@@ -226,7 +229,7 @@ impl KinesisCall<'_> {
         Ok(Structure::new()
             .with("StreamARN", stream.arn())
             .with("StreamName", stream.local())
-            .with_some("WarmThroughput", warm_throughput(&changed.after.attributes)))
+            .with_some("WarmThroughput", warm_throughput(&changed.after.attributes, &routes)))
     }
 
     async fn account(&self, committed: Option<bool>) -> Result<AccountUse, Fault> {
@@ -330,10 +333,11 @@ pub(super) fn describe(to: Structure, it: &Attributes) -> Structure {
         .with_some("KeyId", it.encryption_key.as_deref())
 }
 
-/// The target is reached at once: there is nothing to warm up.
-pub(super) fn warm_throughput(it: &Attributes) -> Option<Value> {
-    let mibps = it.warm_mibps?;
-    Some(Structure::new().with("TargetMiBps", mibps).with("CurrentMiBps", mibps).into())
+/// The requested throughput, and what the open shards take now.
+pub(super) fn warm_throughput(attributes: &Attributes, routes: &StreamRoutes) -> Option<Value> {
+    let target = attributes.warm_mibps?;
+    let current = routes.limits.write_mibps(open_shards(routes));
+    Some(Structure::new().with("TargetMiBps", target).with("CurrentMiBps", current).into())
 }
 
 fn commitment(AccountUse { account, .. }: &AccountUse) -> Structure {

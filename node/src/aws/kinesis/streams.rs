@@ -11,7 +11,7 @@ use braid_env::time::Instant;
 use braid_stream::Level;
 use braid_stream::catalog::{AttributeError, Attributes, StreamMode, StreamStatus};
 use braid_stream::catalog_command::AttributeChange;
-use braid_stream::limits::{KIB, LimitOverrides, SHARDS_ON_DEMAND};
+use braid_stream::limits::{KIB, LimitOverrides, Limits, SHARDS_ON_DEMAND};
 use braid_stream::listing::ShardFilter;
 
 use super::error::{Subject, of_call};
@@ -41,7 +41,11 @@ impl KinesisCall<'_> {
             (true, Some(_)) => {
                 return Err(Fault::validation("ShardCount must not be provided when the stream mode is ON_DEMAND."));
             }
-            (true, None) => i64::from(SHARDS_ON_DEMAND),
+            (true, None) => {
+                // The stream starts with these shards, so a quota refuses the whole call, and no parents are left to read.
+                let warm = input.integer("WarmThroughputMiBps").map(attributes::warm).transpose()?;
+                i64::from(Limits::DEFAULT.shards_for(warm.unwrap_or(0)).max(SHARDS_ON_DEMAND))
+            }
             (false, Some(shards)) => shards,
             (false, None) => {
                 return Err(Fault::validation("ShardCount must be provided when the stream mode is PROVISIONED."));
@@ -168,7 +172,7 @@ impl KinesisCall<'_> {
             .with_some("RecordDistributionStrategy", (found.stream.mode == StreamMode::OnDemand).then_some(strategy))
             .with("OpenShardCount", open_shards(&found))
             .with("ConsumerCount", it.consumers.len() as u32)
-            .with_some("WarmThroughput", attributes::warm_throughput(&it))
+            .with_some("WarmThroughput", attributes::warm_throughput(&it, &found))
             .with("MaxRecordSizeInKiB", (found.limits.record_bytes_max / KIB) as i64);
         Ok(Structure::new().with("StreamDescriptionSummary", summary))
     }
