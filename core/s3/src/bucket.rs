@@ -2,14 +2,19 @@
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::task::{Context, Poll, Waker};
 
 use async_trait::async_trait;
 use braid_env::bucket::{Bucket, IfExists, WHOLE, found};
+use braid_env::task;
 use bytes::Bytes;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::{ListResult, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ListResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::{S3, explain};
+
+/// The hash of so many bytes takes a millisecond or more.
+const LARGE_PAYLOAD_BYTES: usize = 1 << 20;
 
 #[async_trait]
 impl Bucket for S3 {
@@ -18,8 +23,13 @@ impl Bucket for S3 {
             IfExists::Replace => PutMode::Overwrite,
             IfExists::Fail => PutMode::Create,
         };
-        let put = self.client.put_opts(&self.key(key)?, content.into_iter().collect(), mode.into()).await;
-        put.map(drop).map_err(explain)
+        let client = self.client.clone();
+        let key = self.key(key)?;
+        let payload = PutPayload::from_iter(content);
+        let is_large = payload.content_length() >= LARGE_PAYLOAD_BYTES;
+        let put = async move { client.put_opts(&key, payload, mode.into()).await };
+        let result = if is_large { begin_off_the_worker(put).await } else { put.await };
+        result.map(drop).map_err(explain)
     }
 
     async fn get(&self, key: &str, range: Range<u64>) -> io::Result<Bytes> {
@@ -86,6 +96,22 @@ impl Bucket for S3 {
 
     async fn delete(&self, key: &str) -> io::Result<()> {
         found(self.client.delete(&self.key(key)?).await.map_err(explain)).map(drop)
+    }
+}
+
+/// Polls `request` for the first time on a thread of its own. It stays cancellable.
+///
+/// That poll hashes the whole payload for the signature. On a node's only worker thread, a few such hashes in a row delay its
+/// answers to probes. The node then counts as badly connected, hands its leaderships over, and its uploads are lost.
+async fn begin_off_the_worker<T: Send + 'static>(request: impl Future<Output = T> + Send + 'static) -> T {
+    let mut request = Box::pin(request);
+    let first_poll = move || {
+        let poll = request.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        (poll, request)
+    };
+    match task::blocking(first_poll).await {
+        (Poll::Ready(output), _) => output,
+        (Poll::Pending, request) => request.await,
     }
 }
 
