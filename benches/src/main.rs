@@ -12,6 +12,7 @@ mod json_logs;
 mod kinesis;
 mod proxy;
 mod shards;
+mod slow_store;
 mod tiered;
 
 use std::fmt::Display;
@@ -81,6 +82,9 @@ enum Command {
         /// JSON logs in each round
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
         megabytes: u32,
+        /// Measure only the uploads to a slow object store
+        #[arg(long)]
+        slow_store_only: bool,
     },
     /// Compare a stream of very many shards with a stream of ten
     #[command(alias = "many")]
@@ -126,7 +130,9 @@ async fn main() -> ExitCode {
             let plan = consumer_groups::Plan { shards, groups, members };
             consumer_groups::print(&consumer_groups::run(&binary, plan).await);
         }
-        Command::Tiered { megabytes } => tiered::run(&binary, megabytes as usize * 1_000_000).await,
+        Command::Tiered { megabytes, slow_store_only } => {
+            tiered::run(&binary, megabytes as usize * 1_000_000, slow_store_only).await;
+        }
         Command::DeviceStore { items } => device_store::run(&binary, items as usize).await,
         Command::Shards { shards, rounds, seconds } => {
             let report = shards::run(&binary, shards, rounds, Duration::from_secs(seconds)).await;

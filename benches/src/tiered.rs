@@ -1,4 +1,5 @@
 //! Tiered storage in a directory, against local disks: ingest, replays, requests, sizes, and the replacement of a node.
+//! Also the uploads to a slow object store.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,10 +9,12 @@ use std::time::{Duration, Instant, SystemTime};
 use braid_client::{
     Client, ConsumerOptions, NodeId, Position, ProducerOptions, PutRecord, StreamSettings, StreamStorage,
 };
+use braid_env::random;
 use braid_jepsen::cluster::{Cluster, NODES, reserve_address};
 use bytes::Bytes;
 use comfy_table::Table;
 
+use crate::slow_store::SlowStore;
 use crate::{json_logs, table};
 
 const STREAM: &str = "logs";
@@ -27,6 +30,9 @@ const ALLOCATOR_DECAY: Duration = Duration::from_secs(12);
 /// What the shards give a consumer by default, in bytes per second.
 const READ_LIMIT: f64 = (SHARDS << 21) as f64;
 
+/// What a node should move to the slow store, in MB/s.
+const SLOW_STORE_TARGET: f64 = 50.0;
+
 const PUTS: &str = "requests_total method=\"PUT\"";
 const GETS: &str = "requests_total method=\"GET\"";
 const GOT_BYTES: &str = "transferred_bytes_total method=\"GET\"";
@@ -40,12 +46,15 @@ struct Bench {
 }
 
 /// Each round writes `bytes` to a new cluster.
-pub async fn run(binary: &Path, bytes: usize) {
-    let lines = json_logs::lines();
+pub async fn run(binary: &Path, bytes: usize, is_slow_store_only: bool) {
     let mut rows = table(&["", "measured", "compared with", "ratio"]);
-    throughput(binary, lines, bytes, &mut rows).await;
-    selective_reads(binary, lines, bytes, &mut rows).await;
-    growth(binary, lines, bytes / 2, &mut rows).await;
+    if !is_slow_store_only {
+        let lines = json_logs::lines();
+        throughput(binary, lines, bytes, &mut rows).await;
+        selective_reads(binary, lines, bytes, &mut rows).await;
+        growth(binary, lines, bytes / 2, &mut rows).await;
+    }
+    slow_store(binary, 2 * bytes, &mut rows).await;
     println!("{rows}");
 }
 
@@ -172,6 +181,25 @@ async fn growth(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) 
     compare(rows, "its replacement, s", results[0].1, results[1].1);
 }
 
+/// One node uploads and evicts a backlog. The data is random, so every byte of it goes to the store and back.
+async fn slow_store(binary: &Path, bytes: usize, rows: &mut Table) {
+    let store = SlowStore::start().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let settings = format!("memory_bytes = '4GiB'\n{}", store.settings());
+    let bench = Bench::start_with(binary, dir, &settings, true, SHARDS).await;
+    // A stream whose local retention is its whole retention uploads nothing.
+    let retention = bench.client.describe_stream(STREAM).await.expect("the stream").retention;
+    bench.set_local_retention(retention).await;
+    let mut noise = vec![0; 4 << 20];
+    random::fill(&mut noise);
+    let records = Vec::from_iter(noise.chunks(16 << 10).map(Bytes::copy_from_slice));
+    let written = bench.write(&records, bytes).await;
+    let began = Instant::now();
+    bench.evict().await;
+    let rate = written as f64 / 1e6 / began.elapsed().as_secs_f64();
+    compare(rows, "to a store at 50 ms and 10 MB/s a connection : target, MB/s", rate, SLOW_STORE_TARGET);
+}
+
 async fn until(what: &str, condition: impl AsyncFn() -> bool) {
     let began = Instant::now();
     while !condition().await {
@@ -184,13 +212,13 @@ impl Bench {
     async fn start(binary: &Path, is_tiered: bool, shards: u32) -> Bench {
         let dir = tempfile::tempdir().expect("a directory");
         let url = if is_tiered { format!("file://{}", dir.path().display()) } else { "none".into() };
+        Bench::start_with(binary, dir, &format!("object_store = {url:?}"), is_tiered, shards).await
+    }
+
+    async fn start_with(binary: &Path, dir: tempfile::TempDir, settings: &str, is_tiered: bool, shards: u32) -> Bench {
         let data_dirs = (1..=NODES).map(|node| dir.path().join(format!("node-{node}"))).collect();
-        let mut cluster = Cluster::configure(
-            binary,
-            &format!("throttle = 'off'\ndata_groups = 1\nobject_store = {url:?}"),
-            dir,
-            data_dirs,
-        );
+        let mut cluster =
+            Cluster::configure(binary, &format!("throttle = 'off'\ndata_groups = 1\n{settings}"), dir, data_dirs);
         let metrics = Vec::from_iter((0..NODES).map(|node| {
             let (address, config) =
                 (reserve_address().expect("a port"), std::fs::read_to_string(cluster.config(node)).expect("a file"));

@@ -7,7 +7,7 @@ use std::fmt;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::FutureExt;
@@ -72,7 +72,11 @@ where
 ///
 /// If `work` does, or no thread can be started.
 pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    static POOL: Pool = Pool::new("braid-compute", 4).with_niceness(10);
+    // One thread for each core, started when it is needed. With at least four, long work does not hold up short work.
+    static POOL: LazyLock<Pool> = LazyLock::new(|| {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Pool::new("braid-compute", cores.max(4)).with_niceness(10)
+    });
     if Seams::current().is_real() { POOL.submit(|| Ok(work())).await.expect("pure work ends") } else { work() }
 }
 

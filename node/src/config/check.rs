@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::error::{ConfigError, ConfigErrors, Source};
 use super::machine::Machine;
-use super::memory::{SHARES, default_memory, divide};
+use super::memory::{SHARES, default_memory, default_object_uploads, divide};
 use super::settings::{DefaultValue, SETTINGS, in_units};
 use super::sources::Texts;
 use super::{Founder, NodeConfig, OpenPort};
@@ -128,6 +128,9 @@ impl Check {
     /// Sizes the parts of the node's memory that are not set.
     fn divide_memory(&mut self, machine: &Machine) {
         let memory = self.value("memory_bytes").unwrap_or_else(|| default_memory(machine));
+        let segment_bytes = self.value("segment_bytes").expect("it has a default");
+        let uploads = default_object_uploads(machine, memory, segment_bytes);
+        self.values.entry("max_object_uploads").or_insert(uploads.into());
         let data_groups = self.value("data_groups").expect("it has a default");
         let given = SHARES.iter().filter_map(|part| Some((part.field, self.value(part.field)?)));
         match divide(memory, data_groups, &given.collect::<BTreeMap<_, _>>()) {

@@ -1,16 +1,18 @@
-//! How much memory this process may use: the machine's, or its control group's if that is limited to less.
+//! How much memory this process may use: the machine's, or its control group's if that is limited to less. Also its cores.
 //!
 //! Deliberately absent: what the node does with it (`memory.rs`).
 
 use braid_env::disk;
 
-/// The memory of a machine, in bytes. `None`: not known.
+/// The memory of a machine, in bytes, and its cores. `None`: not known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// All of it.
     pub memory: Option<u64>,
     /// The limit of this process's control group: in a container, or with systemd's `MemoryMax=`.
     pub limit: Option<u64>,
+    /// The cores that this process may use.
+    pub cores: Option<u64>,
 }
 
 impl Machine {
@@ -23,7 +25,8 @@ impl Machine {
             let found: Option<u64> = read(&path).await.and_then(|text| text.trim().parse().ok());
             limit = limit.into_iter().chain(found).min();
         }
-        Machine { memory, limit }
+        let cores = std::thread::available_parallelism().ok().map(|cores| cores.get() as u64);
+        Machine { memory, limit, cores }
     }
 
     /// The smaller one of the two.

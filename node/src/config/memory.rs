@@ -22,6 +22,12 @@ const MEMORY_UNKNOWN: u64 = 1024 * MIB;
 /// The readers of a hundred shards that catch up together are some 100 MiB of log apart.
 const READ_AHEAD_MAX: u64 = 256 * MIB;
 
+/// The most objects that a node has in memory at once.
+pub const OBJECT_UPLOADS_MAX: u64 = 64;
+
+/// An upload mostly waits for the object store, so one core feeds several.
+const OBJECT_UPLOADS_PER_CORE: u64 = 4;
+
 /// A part of `memory_bytes`.
 pub struct Share {
     /// Its name in metrics.
@@ -195,6 +201,14 @@ pub fn summary(config: &NodeConfig) -> String {
 /// connections, the record index and the operating system's cache.
 pub fn default_memory(machine: &Machine) -> u64 {
     machine.usable().map_or(MEMORY_UNKNOWN, |usable| (usable / 2).max(MEMORY_MIN))
+}
+
+/// `max_object_uploads` where it is not set. Each upload holds up to twice `segment_bytes`, and together they may take a quarter as
+/// much as `memory`. With two, the next object is built while one is on its way.
+pub fn default_object_uploads(machine: &Machine, memory: u64, segment_bytes: u64) -> u64 {
+    let by_cores = OBJECT_UPLOADS_PER_CORE * machine.cores.unwrap_or(1);
+    let by_memory = memory / 4 / (2 * segment_bytes);
+    by_cores.min(by_memory).clamp(2, OBJECT_UPLOADS_MAX)
 }
 
 /// The size of each part, by its field. `given`: sizes that are set. The error shows the arithmetic.

@@ -15,7 +15,7 @@ use braid_stream::shared_settings;
 pub use braid_stream::shared_settings::A_FILE;
 
 use super::error::Mistake;
-use super::memory::MEMORY_MIN;
+use super::memory::{MEMORY_MIN, OBJECT_UPLOADS_MAX};
 use super::{NodeConfig, parse};
 use DefaultValue::{Otherwise, Required, Text};
 
@@ -173,7 +173,8 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| c.default_local_retention_hours.to_string()),
     setting("object_cache_bytes", Kind::Size { min: 16 * MIB, max: 1024 * GIB }, Text("128MiB"),
         "Memory for records from the object store, besides memory_bytes"),
-    setting("max_object_uploads", whole(1, 64), Text("2"),
+    setting("max_object_uploads", whole(1, OBJECT_UPLOADS_MAX),
+        Otherwise("4 for each core, as far as they fit into 25% of memory_bytes; at least 2"),
         "Objects that the node uploads or verifies at once; each takes up to twice segment_bytes, besides memory_bytes"),
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
         "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")

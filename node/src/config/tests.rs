@@ -329,7 +329,15 @@ const GIB: u64 = 1 << 30;
 fn on(memory: Option<u64>, limit: Option<u64>, changes: &[(&str, &str)]) -> Result<NodeConfig, ConfigErrors> {
     let base = [("node_id", "1"), ("zone", "a"), ("data_dir", "/d"), ("insecure", "on"), ("cluster", THREE)];
     let flags = base.iter().chain(changes).map(|(name, value)| (*name, value.to_string()));
-    NodeConfig::on(&Machine { memory, limit }, None, [], flags)
+    NodeConfig::on(&Machine { memory, limit, cores: Some(4) }, None, [], flags)
+}
+
+#[test]
+fn uploads_follow_the_cores_as_far_as_memory_allows() {
+    let uploads = |memory, changes| on(Some(memory), None, changes).unwrap().max_object_uploads;
+    assert_eq!([GIB, 2 * GIB, 8 * GIB, 64 * GIB].map(|memory| uploads(memory, &[])), [2, 2, 8, 16]);
+    assert_eq!(uploads(8 * GIB, &[("segment_bytes", "128MiB")]), 4);
+    assert_eq!(uploads(GIB, &[("max_object_uploads", "30")]), 30);
 }
 
 #[test]

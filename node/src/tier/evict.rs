@@ -10,11 +10,11 @@ use futures_util::future::join_all;
 
 use super::ObjectError;
 use super::digest::Contents;
-use super::leader::{Failure, OBJECTS_PER_ROUND, TierLeader};
+use super::leader::{Failure, TierLeader};
 use crate::reconcile::Reconcile;
 
-/// Objects of one stream that are verified at once, if `max_object_uploads` allows it.
-const AT_ONCE: usize = 4;
+/// Objects of one stream that are verified before the first of them is evicted. A higher `max_object_uploads` raises it.
+const BATCH_MIN: usize = 4;
 
 /// The controller that evicts the records of one group.
 struct Evictor<'a>(&'a TierLeader);
@@ -38,9 +38,10 @@ impl Reconcile for Evictor<'_> {
     async fn snapshot(&self, stream: StreamId) -> Result<Option<Snapshot>, Failure> {
         let leader = self.0;
         let Some(retention) = leader.retention(stream) else { return Ok(None) };
-        let local = leader.group.state(|state| {
-            state.tier().stream(stream).local_objects().iter().take(OBJECTS_PER_ROUND as usize).copied().collect()
-        });
+        let objects_max = leader.tiering.objects_per_round() as usize;
+        let local = leader
+            .group
+            .state(|state| state.tier().stream(stream).local_objects().iter().take(objects_max).copied().collect());
         let is_short_of_space = leader.is_short_of_space();
         Ok(Some(Snapshot {
             stream,
@@ -61,7 +62,7 @@ impl Reconcile for Evictor<'_> {
         if !due.is_empty() {
             self.0.check_claim().await?;
         }
-        for objects in due.chunks(AT_ONCE) {
+        for objects in due.chunks(BATCH_MIN.max(self.0.tiering.transfers_max)) {
             self.0.evict_stream(snapshot.stream, objects).await?;
         }
         Ok(())

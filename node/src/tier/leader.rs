@@ -26,8 +26,8 @@ use crate::replication::{CatalogHandle, GroupHandle};
 /// The pause between two rounds of each job.
 pub const ROUND: Duration = Duration::from_secs(1);
 
-/// Objects of one stream that a round uploads or evicts. Then the other streams get their turn.
-pub(super) const OBJECTS_PER_ROUND: u64 = 16;
+/// The least of [`Tiering::objects_per_round`].
+const OBJECTS_PER_ROUND_MIN: usize = 16;
 
 /// Enough for the indexes of one search, and for a block with the largest slice.
 const PROBE_CACHE_BYTES: u64 = 32 << 20;
@@ -46,6 +46,8 @@ pub struct Tiering {
     pub(super) interval: Duration,
     /// A task holds one permit for each whole object that it has in memory.
     pub(super) transfers: Arc<Semaphore>,
+    /// The number of those permits.
+    pub(super) transfers_max: usize,
     pub(super) probation: Probation,
     progress: Mutex<BTreeMap<GroupId, (Term, Progress)>>,
 }
@@ -76,6 +78,7 @@ impl Tiering {
             object_bytes: config.segment_bytes,
             interval: Duration::from_millis(config.trim_every_ms),
             transfers: Arc::new(Semaphore::new(config.max_object_uploads)),
+            transfers_max: config.max_object_uploads,
             probation: Probation::begin(),
             progress: Mutex::default(),
         })
@@ -96,6 +99,12 @@ impl Tiering {
 
     pub fn folder(&self, catalog: &CatalogHandle, group: GroupId) -> Folder {
         self.store.folder(cluster_id(catalog), group)
+    }
+
+    /// Objects of one stream that a round uploads or evicts. Then the other streams get their turn. A round ends with its last
+    /// upload, while the other permits are idle, so it uses each of them several times.
+    pub(super) fn objects_per_round(&self) -> u64 {
+        OBJECTS_PER_ROUND_MIN.max(4 * self.transfers_max) as u64
     }
 
     /// The timeline's precision. An evicted record outlives a local one by at most this.

@@ -22,6 +22,7 @@ use braid_stream::tier::{Object, ObjectId, Watermarks};
 use braid_stream::{ClusterId, GroupId};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
+use futures_util::{StreamExt, stream};
 
 use super::claim::StoredClaim;
 use super::digest::{Contents, Digest};
@@ -32,6 +33,10 @@ use crate::metrics::tier::{Method, TierMetrics};
 /// A request may take this long, plus the time for its bytes.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_PER_S_MIN: u64 = 256 << 10;
+
+/// An object store limits the rate of each connection, so a longer range is fetched in parts of this size, several at once.
+const PART_BYTES: u64 = 8 << 20;
+const PARTS_AT_ONCE: usize = 8;
 
 /// For so long, operators are told of a read that met a lost object.
 const LOSS_REPORTED: Duration = Duration::from_secs(600);
@@ -295,7 +300,7 @@ impl Folder {
         if self.accepted_as(object) == Some(LossKind::Whole) {
             return Err(ObjectError::missing(key, object));
         }
-        let decoded = match self.get(object.id, range).await? {
+        let decoded = match self.get_in_parts(object.id, range, PART_BYTES).await? {
             Ok(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
             Err(absence) => Err(ObjectError::absent(key, object, absence)),
         };
@@ -346,6 +351,29 @@ impl Folder {
         self.check_marker().await?;
         // Again: the directory may have been mounted between the two requests.
         self.store.get(&key, range).await
+    }
+
+    /// The same as [`Folder::get`], with several requests. It holds at most twice the range in memory.
+    async fn get_in_parts(
+        &self,
+        id: ObjectId,
+        range: Range<u64>,
+        part_bytes: u64,
+    ) -> Result<Result<Bytes, Absence>, ObjectError> {
+        let Range { start, end } = range;
+        if end - start <= part_bytes {
+            return self.get(id, range).await;
+        }
+        let starts = stream::iter((start..end).step_by(part_bytes as usize));
+        let mut parts = starts.map(|at| self.get(id, at..end.min(at + part_bytes))).buffered(PARTS_AT_ONCE);
+        let mut fetched = Vec::new();
+        while let Some(part) = parts.next().await {
+            match part? {
+                Ok(part) => fetched.push(part),
+                Err(absence) => return Ok(Err(absence)),
+            }
+        }
+        Ok(Ok(task::compute(move || fetched.concat().into()).await))
     }
 
     pub(super) async fn delete(&self, id: ObjectId) -> Result<(), ObjectError> {
@@ -423,4 +451,27 @@ fn open_s3(config: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
 #[cfg(not(feature = "s3"))]
 fn open_s3(_: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
     Err("this build has no S3 client".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_range_in_parts_equals_the_range_in_one_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = ObjectStoreConfig { url: format!("file://{}", dir.path().display()), ..Default::default() };
+        let store = ObjectStore::open(&config).await.unwrap();
+        let cluster = ClusterId([1; 16]);
+        store.write_marker(cluster).await.unwrap();
+        let folder = store.folder(cluster, GroupId(1));
+        let object = Object { id: ObjectId(1), ..Object::default() };
+        folder.put(&object, vec![Bytes::from_iter(0..100)]).await.unwrap();
+        // The last range is that of an object that the store has truncated.
+        for range in [0..100, 3..98, 0..7, 0..8, 50..130] {
+            let whole = folder.get(object.id, range.clone()).await.unwrap().unwrap();
+            assert_eq!(folder.get_in_parts(object.id, range, 7).await, Ok(Ok(whole)));
+        }
+        assert_eq!(folder.get_in_parts(ObjectId(2), 0..100, 7).await, Ok(Err(Absence::Missing)));
+    }
 }

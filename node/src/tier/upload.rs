@@ -9,15 +9,17 @@ use braid_env::time::Instant;
 use braid_log::LogIndex;
 use braid_probe::{Mark, reachable};
 use braid_stream::limits::OBJECTS_PER_GROUP_MAX;
-use braid_stream::tier::manifest::Rows;
+use braid_stream::tier::manifest::{FAN_OUT, Rows};
 use braid_stream::tier::{Object, TierChanged, TierCommand, Watermarks};
 use braid_stream::{Level, ShardId, StreamId};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 
 use super::ObjectError;
 use super::backlog::{Backlog, Cursor};
 use super::digest::Contents;
 use super::format::{Built, ObjectBuilder};
-use super::leader::{Failure, OBJECTS_PER_ROUND, Retention, TierLeader};
+use super::leader::{Failure, Retention, TierLeader};
 use crate::reconcile::Reconcile;
 
 /// The size of a block before compression. A reader fetches one block with one request.
@@ -26,6 +28,9 @@ const BLOCK_BYTES: u64 = 512 << 10;
 /// Each small object among a stream's last ones delays its next small one by 5 s, so by an hour at most. A trickle with a short
 /// local retention would otherwise make an object a second.
 const RECENT_OBJECTS: u64 = 720;
+
+/// Manifests that a round may write beyond those that its own objects fill.
+const EXTRA_FOLDS: usize = 16;
 
 /// An object on its way, with the watermarks before it and the contents that were read back.
 type Upload = JoinHandle<Result<(Object, Watermarks, Contents), ObjectError>>;
@@ -125,19 +130,13 @@ impl Reconcile for Uploader<'_> {
         if !due.is_empty() {
             leader.check_claim().await?;
         }
-        // A stream's uploads of one round fill at most one manifest. The further folds catch up after an upgrade.
-        let folds = due.len() + OBJECTS_PER_ROUND as usize;
-        let mut result = Ok(());
-        for (stream, objects) in due {
-            let mut uploads = VecDeque::new();
-            let uploaded = leader.upload_stream(stream, objects.min(OBJECTS_PER_ROUND), &mut uploads).await;
-            uploads.iter().for_each(Upload::abort);
-            match uploaded {
-                Ok(()) if objects > OBJECTS_PER_ROUND => {}
-                Ok(()) => drop(leader.progress(|progress| progress.due_since.remove(&stream))),
-                Err(error) if error.is::<ObjectError>() => return Err(error),
-                Err(error) => result = Err(error),
-            }
+        // One fold for each manifest that this round's uploads fill. The further ones catch up after an upgrade.
+        let objects_max = leader.tiering.objects_per_round();
+        let filled = due.values().map(|objects| (objects_max.min(*objects) as usize).div_ceil(FAN_OUT));
+        let folds = filled.sum::<usize>() + EXTRA_FOLDS;
+        let result = leader.upload_streams(due).await;
+        if result.as_ref().is_err_and(|error| error.is::<ObjectError>()) {
+            return result;
         }
         // Folds are part of this job, because each of its rounds abandons the ids that others have prepared.
         result.and(leader.fold(folds).await)
@@ -192,6 +191,40 @@ impl TierLeader {
             (state.stored_shards_of(stream).cloned().collect(), starts)
         });
         Ok((Cursor::new(&self.group, shards, &starts).await?, starts))
+    }
+
+    /// Uploads several streams at once, because each may have only one object due. After an error of the object store, it begins no
+    /// further stream, and returns that error.
+    async fn upload_streams(&self, mut due: BTreeMap<StreamId, u64>) -> Result<(), Failure> {
+        let mut running = FuturesUnordered::new();
+        let mut store_error = None;
+        let mut other_error = None;
+        loop {
+            while store_error.is_none()
+                && running.len() < self.tiering.transfers_max
+                && let Some((stream, objects)) = due.pop_first()
+            {
+                running.push(self.upload_due(stream, objects));
+            }
+            match running.next().await {
+                Some(Ok(())) => {}
+                Some(Err(error)) if error.is::<ObjectError>() => store_error = store_error.or(Some(error)),
+                Some(Err(error)) => other_error = Some(error),
+                None => return store_error.or(other_error).map_or(Ok(()), Err),
+            }
+        }
+    }
+
+    /// Uploads this round's share of the stream's due objects.
+    async fn upload_due(&self, stream: StreamId, due_objects: u64) -> Result<(), Failure> {
+        let objects = due_objects.min(self.tiering.objects_per_round());
+        let mut uploads = VecDeque::new();
+        let result = self.upload_stream(stream, objects, &mut uploads).await;
+        uploads.iter().for_each(Upload::abort);
+        if result.is_ok() && objects == due_objects {
+            self.progress(|progress| progress.due_since.remove(&stream));
+        }
+        result
     }
 
     /// Builds the next object while earlier ones are on their way, and commits them in order.
