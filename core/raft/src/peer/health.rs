@@ -186,6 +186,12 @@ impl Health {
         self.lock().remove(&peer);
     }
 
+    /// The shortest round trip of the recent probes to any of `peers`. `None` if none was answered yet.
+    pub(crate) fn shortest_round_trip(&self, peers: &[NodeId]) -> Option<Duration> {
+        let links = self.lock();
+        peers.iter().filter_map(|peer| links.get(peer)).flat_map(|link| &link.round_trips).min().copied()
+    }
+
     /// This node's links, by its own probes.
     pub fn states(&self) -> LinkStates {
         self.lock().iter().map(|(peer, link)| (*peer, link.state)).collect()

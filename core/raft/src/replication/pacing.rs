@@ -17,6 +17,13 @@ use braid_env::time::Instant;
 /// applied. More would only be a queue in which no stream can overtake a flooding one.
 const IN_FLIGHT_MAX: usize = 3;
 
+/// One more full entry may be in flight for each such part of the round trip to the nearest follower: 500 MB/s. With only
+/// [`IN_FLIGHT_MAX`], a round trip of 20 ms would limit a group to 150 MB/s.
+const ROUND_TRIP_PER_ENTRY: Duration = Duration::from_millis(2);
+
+/// So many full entries fill the HTTP/2 window of the stream to a follower.
+const FULL_IN_FLIGHT_MAX: usize = 8;
+
 /// Each record of an entry after the first adds this much to the next pause. Pauses therefore reach their limit above
 /// 1,000 records/s per group, and drop to zero at much lower rates.
 const PAUSE_PER_RECORD: Duration = Duration::from_millis(1);
@@ -29,18 +36,26 @@ pub(super) struct Pacing {
     pause_max: Duration,
     proposed_at: Instant,
     pause: Duration,
+    /// A full batch waits while so many entries are in flight.
+    full_in_flight_max: usize,
 }
 
 impl Pacing {
     pub fn new(pause_max: Duration, now: Instant) -> Pacing {
-        Pacing { pause_max, proposed_at: now, pause: Duration::ZERO }
+        Pacing { pause_max, proposed_at: now, pause: Duration::ZERO, full_in_flight_max: IN_FLIGHT_MAX }
+    }
+
+    /// Takes the network's round trip alone. More entries in flight would not help a slow disk or a busy core.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        let on_the_wire = round_trip.as_micros() / ROUND_TRIP_PER_ENTRY.as_micros();
+        self.full_in_flight_max = (IN_FLIGHT_MAX as u128 + on_the_wire).min(FULL_IN_FLIGHT_MAX as u128) as usize;
     }
 
     /// When to propose what waits; `None`: not before an entry in flight is done.
     pub fn due(&self, in_flight: usize, is_full: bool) -> Option<Instant> {
         let wait = match in_flight {
+            _ if is_full && in_flight < self.full_in_flight_max => Duration::ZERO,
             IN_FLIGHT_MAX.. => return None,
-            _ if is_full => Duration::ZERO,
             0 => self.pause,
             _ => self.pause_max * SLOW_ROUND,
         };
@@ -81,5 +96,16 @@ mod tests {
     fn a_full_batch_waits_only_for_room_in_the_pipeline() {
         assert_eq!(wait(5, 500, IN_FLIGHT_MAX - 1, true), Some(0));
         assert_eq!(wait(5, 500, IN_FLIGHT_MAX, true), None);
+    }
+
+    #[test]
+    fn distance_makes_room_only_for_full_batches() {
+        let mut pacing = Pacing::new(Duration::from_millis(5), Instant::now());
+        for (round_trip_ms, full_entries) in [(20, 8), (2, 4), (1, 3), (5_000, 8)] {
+            pacing.set_round_trip(Duration::from_millis(round_trip_ms));
+            let room = |is_full| (0..).take_while(|in_flight| pacing.due(*in_flight, is_full).is_some()).count();
+            assert_eq!(room(true), full_entries);
+            assert_eq!(room(false), IN_FLIGHT_MAX);
+        }
     }
 }

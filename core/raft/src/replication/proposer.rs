@@ -14,6 +14,7 @@ use braid_stream::group::{Applied, Refused};
 use braid_stream::ids::{Offset, ShardId};
 use futures_util::future::OptionFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -25,6 +26,7 @@ use super::pacing::Pacing;
 use super::raft::{Proposal, Reply, TypeConfig};
 use super::replica::{Replica, State};
 use crate::clock::NodeClock;
+use crate::peer::Links;
 
 /// The least that a record, or an encoded slice, counts towards the bytes in flight. Small records take time too: if only their size counted, a
 /// group could accept more of them than it can write in a minute.
@@ -84,7 +86,8 @@ impl Proposer {
         let (queue, arrivals) = mpsc::channel(QUEUE);
         let capacity = options.inflight_bytes_max.min(Semaphore::MAX_PERMITS).min(u32::MAX as usize);
         let (backlog, pacing) = (Backlog::new(capacity / 2), Pacing::new(options.batch_delay, Instant::now()));
-        let batcher = Batcher { replica: replica.clone(), raft, clock: options.clock.clone(), backlog, pacing };
+        let links = options.links.clone();
+        let batcher = Batcher { replica: replica.clone(), raft, links, clock: options.clock.clone(), backlog, pacing };
         task::spawn_vital(batcher.run(arrivals));
         Proposer { replica, queue, admission: Arc::new(Semaphore::new(capacity)), capacity }
     }
@@ -148,6 +151,7 @@ struct Caller {
 struct Batcher {
     replica: Arc<Replica>,
     raft: RaftHandle,
+    links: Arc<Links>,
     clock: NodeClock,
     backlog: Backlog<Waiting>,
     pacing: Pacing,
@@ -161,6 +165,9 @@ impl Batcher {
             let due = self.pacing.due(in_flight.len(), self.backlog.has_full_batch());
             let due = due.filter(|_| !self.backlog.is_empty());
             if due.is_some_and(|due| due <= Instant::now()) {
+                if self.backlog.has_full_batch() {
+                    self.update_round_trip();
+                }
                 let waiting = self.backlog.take_batch();
                 if let Err(refusal) = self.replica.succession.admit(&self.raft) {
                     waiting.into_iter().for_each(|caller| drop(caller.answer.send(Err(refusal.clone()))));
@@ -185,6 +192,12 @@ impl Batcher {
                 Some(()) = OptionFuture::from(due.map(time::sleep_until)) => {}
             }
         }
+    }
+
+    fn update_round_trip(&mut self) {
+        let voters = Vec::from_iter(self.raft.server_metrics().borrow_watched().membership_config.voter_ids());
+        let round_trip = self.links.directory().health().shortest_round_trip(&voters);
+        self.pacing.set_round_trip(round_trip.unwrap_or_default());
     }
 
     fn admit(&mut self, waiting: Waiting, now: Instant) {
