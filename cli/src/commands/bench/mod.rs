@@ -11,7 +11,9 @@ mod whole;
 
 use std::time::Duration;
 
-use braid_client::{Ack, Error, ErrorKind, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, StreamSettings};
+use braid_client::{
+    Ack, Client, Error, ErrorKind, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, StreamSettings,
+};
 use braid_stream::limits::RECORD_BYTES_CEILING;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
@@ -135,6 +137,7 @@ pub async fn run(mut args: Args, endpoints: &Endpoints, format: Format) -> Resul
                 client.encrypt_stream(stream, true).await?;
             }
         }
+        avoid_compression(&client, stream, args.stream.is_none(), format).await?;
         let since = std::time::SystemTime::now();
         let mut found = measure(&args, endpoints, stream).await?;
         if !args.no_verify {
@@ -163,6 +166,19 @@ pub async fn run(mut args: Args, endpoints: &Endpoints, format: Format) -> Resul
         Format::Table => found.print(&args)?,
     }
     found.verdict()
+}
+
+/// A producer's records all have the same data, so compression would shrink them to almost nothing.
+async fn avoid_compression(client: &Client, stream: &str, is_own: bool, format: Format) -> Result<(), Failure> {
+    if !client.describe_stream(stream).await?.compressed {
+        return Ok(());
+    }
+    if is_own {
+        client.set_compression(stream, false).await?;
+    } else {
+        note(format, &format!("Stream {stream} is compressed, and these records shrink far more than real ones."));
+    }
+    Ok(())
 }
 
 /// What was measured between the end of the warm-up and the end of the run.
@@ -239,7 +255,6 @@ async fn measure(args: &Args, endpoints: &Endpoints, stream: &str) -> Result<Fou
     Ok(all)
 }
 
-/// Random bytes don't compress, so compression on the way can't improve the numbers.
 fn random_bytes(len: u64) -> Vec<u8> {
     let mut data = vec![0; len as usize];
     braid_env::random::fill(&mut data);
