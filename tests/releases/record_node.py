@@ -119,6 +119,7 @@ LAST_WRITES = """
 7 delivery pause direct --no-wait
 7 channel pause archive --no-wait
 stream create bulk --shards 1 --retention 8760h --write-rate 16MiB --read-rate 64MiB
+21 stream update bulk --compression off
 10 shard move bulk 0 --to-group 1
 11 cluster move-state --from-group 1 --to-group 2
 11 cluster move-state --from-group 2 --to-group 1

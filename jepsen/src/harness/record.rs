@@ -40,7 +40,12 @@ impl RecordId {
         assert!(bytes >= BYTES_MIN, "{bytes} bytes can't hold an id and a checksum");
         let mut data = Vec::with_capacity(bytes);
         write!(data, "{:08x}{:08x}", self.writer, self.n).expect("a vector grows");
-        data.resize(bytes - 8, b'a' + (self.n % 26) as u8);
+        // Random letters: slices are compressed, and still fill segments and disks.
+        let mut state = u64::from(self.writer) << 32 | u64::from(self.n);
+        data.resize_with(bytes - 8, || {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            b'a' + ((state >> 40) % 26) as u8
+        });
         let checksum = crc32fast::hash(&data);
         write!(data, "{checksum:08x}").expect("a vector grows");
         data

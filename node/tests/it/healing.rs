@@ -5,7 +5,8 @@ use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
-use crate::support::sentinel::{Client, client, create, delete, iterator, put, until};
+use crate::support::calls::create_uncompressed;
+use crate::support::sentinel::{Client, client, delete, iterator, put, until};
 use crate::support::{BOUND, TestCluster, eventually};
 use braid_node::config::NodeConfig;
 use braid_proto::v1::{GetRecordsRequest, ShardIteratorType as Kind};
@@ -41,7 +42,7 @@ async fn a_replica_that_ended_runs_again_once_its_files_can_be_written() {
     for node in 0..3 {
         let client = client(&cluster, node);
         if node == 0 {
-            create(&mut client.clone(), "s", 1).await;
+            create_uncompressed(&mut client.clone(), "s", 1).await;
         }
         let groups = cluster.node(node).groups().clone();
         let segments = groups.get(GROUP).unwrap().replica().log().segments();
@@ -105,7 +106,7 @@ async fn what_a_disk_has_damaged_is_repaired_from_another_replica() {
         config.scrub_hours = 1;
     })
     .await;
-    create(&mut client(&cluster, 0), "s", 1).await;
+    create_uncompressed(&mut client(&cluster, 0), "s", 1).await;
     fill(&client(&cluster, 0), RECORDS).await;
 
     // A follower, while it runs. Nobody reads there, but the node itself does.
@@ -141,7 +142,7 @@ async fn a_deleted_streams_space_comes_back() {
     })
     .await;
     let mut client = client(&cluster, 0);
-    create(&mut client, "s", 1).await;
+    create_uncompressed(&mut client, "s", 1).await;
     fill(&client, 40).await;
     let segments = |node: usize| cluster.node(node).groups().get(GROUP).unwrap().replica().log().segments().len();
     eventually("every replica to have the records", || (0..3).all(|node| segments(node) > 4).then_some(())).await;
@@ -160,8 +161,8 @@ async fn a_deleted_streams_space_comes_back_beside_another_stream() {
     })
     .await;
     let mut client = client(&cluster, 0);
-    create(&mut client, "s", 1).await;
-    create(&mut client, "kept", 1).await;
+    create_uncompressed(&mut client, "s", 1).await;
+    create_uncompressed(&mut client, "kept", 1).await;
     for _ in 0..KEPT {
         fill_stream(&client, "kept", 1).await;
         fill(&client, 6).await;
@@ -196,7 +197,7 @@ async fn a_deleted_streams_space_comes_back_beside_another_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_whose_directory_is_gone_does_not_begin_anew() {
     let mut cluster = TestCluster::start_with(one_group).await;
-    create(&mut client(&cluster, 0), "s", 1).await;
+    create_uncompressed(&mut client(&cluster, 0), "s", 1).await;
     fill(&client(&cluster, 0), 20).await;
     // Two nodes acknowledge a write. A replica that has had no entry yet has nothing to lose.
     let applied = |node: usize| Some(*cluster.node(node).groups().get(GROUP)?.replica().applied().borrow());
@@ -225,7 +226,7 @@ async fn a_group_whose_directory_is_gone_does_not_begin_anew() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_moved_are_found_at_their_new_addresses() {
     let mut cluster = TestCluster::start_with(one_group).await;
-    create(&mut client(&cluster, 0), "s", 1).await;
+    create_uncompressed(&mut client(&cluster, 0), "s", 1).await;
     cluster.stop(2).await;
     fill(&client(&cluster, 0), 1).await;
     cluster.restart_elsewhere(2).await;
@@ -261,7 +262,7 @@ async fn a_running_replica_is_rebuilt_if_its_repair_fails() {
         (config.scrub_hours, config.replace_after) = (1, Some(BOUND));
     })
     .await;
-    create(&mut client(&cluster, 0), "s", 1).await;
+    create_uncompressed(&mut client(&cluster, 0), "s", 1).await;
     let dir = cluster.data_dir(0).join("groups/1");
     let member = braid_node::control::Identity::read(&cluster.data_dir(0)).await.unwrap().unwrap();
     let identity = braid_log::Identity { cluster: member.cluster().unwrap(), node: 1, group: GROUP.0 };

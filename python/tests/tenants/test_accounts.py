@@ -1,6 +1,7 @@
 """An account's quota on stored bytes, and what an account may see and manage."""
 
 import json
+import os
 import re
 
 import botocore.exceptions
@@ -34,7 +35,7 @@ def full(node):
     account.create_stream("events", limits=UNLIMITED)
     account.create_stream("large")
     node.operator.cli("access", "quota", FIRST, "--stored=64KiB")
-    put(account, "large", bytes(100 * KIB))
+    put(account, "large", os.urandom(100 * KIB))
     wait_until_full(account)
     return account
 
@@ -89,7 +90,7 @@ def test_a_full_account_reads_and_others_write(node, full):
         assert [len(record.data) for record in wait_for("a batch arrives", member.poll)] == [100 * KIB]
     for account in (node.second, node.operator):
         account.create_stream("events")
-        put(account, data=bytes(100 * KIB))
+        put(account, data=os.urandom(100 * KIB))
 
 
 def test_an_account_stays_full_across_a_restart_until_it_deletes_a_stream(node, full):
@@ -99,7 +100,7 @@ def test_an_account_stays_full_across_a_restart_until_it_deletes_a_stream(node, 
     wait_until_open(full)
 
     # The quota has outlived the restart, too.
-    put(full, data=bytes(100 * KIB))
+    put(full, data=os.urandom(100 * KIB))
     wait_until_full(full)
 
 
@@ -128,7 +129,7 @@ def test_a_full_accounts_delivery_gets_past_a_bad_record(node, start_worker):
     account = node.first
     account.create_stream("events", limits=UNLIMITED)
     put(account, data=b"no JSON")
-    put(account, data=json.dumps({"id": 7, "text": "x" * 100 * KIB}).encode())
+    put(account, data=json.dumps({"id": 7, "text": os.urandom(100 * KIB).hex()}).encode())
     node.operator.cli("access", "quota", FIRST, "--stored=64KiB")
     wait_until_full(account)
 

@@ -35,6 +35,7 @@ fn play<F: Future<Output = ()> + Send>(script: impl FnOnce(World) -> F + Send + 
         scene.play(Duration::from_secs(60), async {}, async move {
             let client = connect(&world).await;
             client.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
+            client.set_compression("s", false).await.unwrap();
             let producer = client.producer("s", ProducerOptions::default()).await.unwrap();
             for _ in 0..RECORDS {
                 producer.put(PutRecord::new("key", vec![1u8; RECORD_BYTES as usize])).await.unwrap();

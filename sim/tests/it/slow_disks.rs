@@ -38,7 +38,9 @@ fn play<F: Future<Output = ()> + Send>(script: impl FnOnce(Stage) -> F + Send + 
         // A new leader begins with empty token buckets, and would refuse its first put.
         world.configure(|config| config.throttle = false);
         let outcome = scene.play(900 * SECOND, async {}, async move {
-            connect(&world).await.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
+            let client = connect(&world).await;
+            client.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
+            client.set_compression("s", false).await.unwrap();
             time::sleep(12 * SECOND).await;
             let client = Client::connect(world.endpoints_of(&[2]), ClientOptions::default()).await.unwrap();
             let stage = Stage { world, client };

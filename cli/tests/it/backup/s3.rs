@@ -129,6 +129,7 @@ async fn backups_in_seaweedfs_are_incremental_whole_and_restorable() {
     cluster.start_all().await;
     let (client, s3) = (cluster.client().await, Access::new(port, "braid:secret"));
     client.create_and_wait_active(STREAM, 1, StreamSettings::default()).await.unwrap();
+    client.set_compression(STREAM, false).await.unwrap();
     client.append(STREAM, vec![PutRecord::new("k", "x".repeat(500_000))], None).await.unwrap();
     let create = ["backup", "create", URL, "--keep", "1", "--endpoint", &cluster.endpoints()[0]];
 

@@ -112,7 +112,7 @@ async fn a_catalog_or_groups_that_are_behind_or_lost_give_a_readable_cluster() {
 async fn either_side_of_corruption_is_salvaged_and_the_loss_is_reported() {
     let mut old = one_node(SETTINGS);
     old.start_all().await;
-    run(&old, &["stream", "create", STREAM, "--shards", "1"], 0);
+    run(&old, &["stream", "create", STREAM, "--shards", "1", "--compression", "off"], 0);
     let records: Vec<String> = (10..45).map(|number| number.to_string().repeat(500_000)).collect();
     put(&old, &Vec::from_iter(records.iter().map(|record| (STREAM, record.as_str())))).await;
     let (log, began) = (PathBuf::from(file(&old, "data/groups/1")), Instant::now());

@@ -63,6 +63,7 @@ async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_th
     fs::write(&key, "\u{feff}braid:secret\r\n").unwrap();
     assert!(check("s3://lake/other").unwrap()["warnings"].to_string().contains("lacks this cluster's marker"));
     assert!(check("s3://missing").unwrap_err().0.contains("NoSuchBucket"));
+    json(&old, "stream update s --compression off", 0);
     let large = Vec::from_iter((100..140).map(|number| number.to_string().repeat(300_000)));
     put_and_evict(&old, &Vec::from_iter(large.iter().map(String::as_str))).await;
     let has_trimmed = |group: &Value| group["log_bytes"].as_u64().unwrap() < 36_000_000;

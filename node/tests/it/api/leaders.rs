@@ -9,7 +9,7 @@ use braid_proto::v1::{ErrorReason, ShardIteratorType as Kind};
 use braid_stream::ids::GroupId;
 use tonic::Code;
 
-use crate::support::calls::{client, create, detail, get, iterator, put, shards, texts};
+use crate::support::calls::{client, create, create_uncompressed, detail, get, iterator, put, shards, texts};
 use crate::support::{BOUND, TestCluster, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,7 +80,7 @@ async fn what_is_damaged_at_the_leader_is_given_by_another_replica() {
     })
     .await;
     let mut client = client(&cluster, 0).await;
-    create(&mut client, "s", 1).await;
+    create_uncompressed(&mut client, "s", 1).await;
     let group = shards(&mut client, "s").await[0].group;
     let data = "x".repeat(10_000);
     for n in 0..RECORDS {

@@ -7,7 +7,7 @@ use braid_proto::v1::{self, ErrorReason, Outcome};
 use braid_stream::HashKey;
 use braid_stream::slice::{EncodedRecords, RecordView};
 
-use crate::support::calls::{Client, client, create, detail, library, shards, texts, whole};
+use crate::support::calls::{Client, client, create, create_uncompressed, detail, library, shards, texts, whole};
 use crate::support::{BOUND, TestCluster, sentinel};
 
 /// Records for the lower and the upper of two shards.
@@ -215,7 +215,7 @@ async fn a_forwarded_fetch_returns_what_the_leader_does_in_both_forms() {
 async fn encoded_and_single_records_are_the_same_and_an_encrypted_stream_stays_encrypted() {
     let mut cluster = TestCluster::start_nodes(1, |config| (config.data_groups, config.throttle) = (1, false)).await;
     let library = library(&cluster).await;
-    create(&mut client(&cluster, 0).await, "s", 1).await;
+    create_uncompressed(&mut client(&cluster, 0).await, "s", 1).await;
     let producer = library.producer("s", ProducerOptions::default()).await.unwrap();
     let records = |word: &'static str| (0..1_200).map(move |n| PutRecord::new(format!("ä{n}"), format!("{word} {n}")));
     producer.put_all(records("readable")).await.unwrap();

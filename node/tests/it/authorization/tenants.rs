@@ -50,7 +50,7 @@ async fn an_account_manages_its_own_users_and_no_others() {
 async fn a_full_account_is_refused_until_an_operator_raises_its_quota() {
     let mut node = Secured::start().await;
     let admin = tenant(&node).await;
-    create(&mut node.grpc(&admin), EVENTS, 1).await;
+    crate::support::calls::create_uncompressed(&mut node.grpc(&admin), EVENTS, 1).await;
     create(&mut node.grpc(OWNER), "own", 1).await;
     let limit = |bytes| v1::UpdateAccountRequest {
         account: TENANT.into(),

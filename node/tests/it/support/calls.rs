@@ -34,6 +34,14 @@ pub async fn create(client: &mut Client, name: &str, shards: u32) {
     settle(client, name).await;
 }
 
+/// For tests that count or change bytes on disk.
+pub async fn create_uncompressed(client: &mut Client, name: &str, shards: u32) {
+    create(client, name, shards).await;
+    let change = Some(v1::change_attributes_request::Change::Compression(false));
+    let request = v1::ChangeAttributesRequest { stream_name: name.into(), change, ..Default::default() };
+    client.change_attributes(request).await.unwrap();
+}
+
 /// Waits until a stream is ACTIVE: it has been created, or a change of it is complete.
 pub async fn settle(client: &mut Client, name: &str) -> v1::StreamDescription {
     let start = Instant::now();
