@@ -46,6 +46,7 @@ const OPERATIONS: &[&str] = &[
     "UpdateMaxRecordSize",
     "UpdateShardCount",
     "UpdateStreamMode",
+    "UpdateStreamRecordDistributionStrategy",
     "UpdateStreamWarmThroughput",
 ];
 
@@ -205,6 +206,10 @@ impl Fixture {
             "UpdateStreamMode" => (
                 change!("", Attribute::Mode(v1::StreamMode::Provisioned.into())),
                 on(json!({ "StreamModeDetails": { "StreamMode": "PROVISIONED" } })),
+            ),
+            "UpdateStreamRecordDistributionStrategy" => (
+                change!("", Attribute::EvenDistribution(false)),
+                on(json!({ "RecordDistributionStrategy": "USER_PARTITION_KEY" })),
             ),
             "UpdateStreamWarmThroughput" => {
                 (change!("", Attribute::WarmMibps(1)), on(json!({ "WarmThroughputMiBps": 1 })))

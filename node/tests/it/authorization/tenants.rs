@@ -6,6 +6,7 @@ use serde_json::json;
 use tonic::Code;
 
 use super::{HOME, OWNER, Secured, statement, with};
+use crate::support::calls::create_uncompressed;
 use crate::support::sentinel::{create, put, until};
 
 const TENANT: &str = "111122223333";
@@ -50,7 +51,7 @@ async fn an_account_manages_its_own_users_and_no_others() {
 async fn a_full_account_is_refused_until_an_operator_raises_its_quota() {
     let mut node = Secured::start().await;
     let admin = tenant(&node).await;
-    crate::support::calls::create_uncompressed(&mut node.grpc(&admin), EVENTS, 1).await;
+    create_uncompressed(&mut node.grpc(&admin), EVENTS, 1).await;
     create(&mut node.grpc(OWNER), "own", 1).await;
     let limit = |bytes| v1::UpdateAccountRequest {
         account: TENANT.into(),
