@@ -68,11 +68,13 @@ async fn json_is_as_documented() {
         let documented: Value = serde_json::from_str(documented).unwrap_or_else(|e| panic!("{line}: {e}"));
         let found = json(&cluster, &line.split_whitespace().collect::<Vec<_>>());
         compare(&documented, &found, line);
+        if line == "get clicks --key traced" {
+            let tailed = json(&cluster, &["tail", "clicks", "--key", "traced", "--since", "1h", "--limit", "1"]);
+            assert_eq!(tailed, found, "tail prints a record as get does");
+        }
         seen += 1;
     }
     assert!(seen >= 12, "only {seen} documents found");
-    let tailed = json(&cluster, &["tail", "clicks", "--key", "traced", "--since", "1h", "--limit", "1"]);
-    assert_eq!(tailed, json(&cluster, &["get", "clicks", "--key", "traced"]));
     let error = braid(&cluster, &["-o", "json", "stream", "describe", "clikcs"]);
     let documented = page.split("```json error").nth(1).and_then(|it| it.split("```").next()).expect("an error");
     let error: Value = serde_json::from_slice(&error.stderr).expect("one JSON document");
