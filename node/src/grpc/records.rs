@@ -15,14 +15,13 @@ use super::edge::full;
 use super::streams::stream_name;
 use crate::call::{Call, Error, Numbers, Poll, PutOptions, Reason, Subscribe};
 use crate::memory::Held;
-use crate::read::Accepted;
 use crate::service::Service;
 use crate::wire::compressed::{compress_results, decompress_put};
 use crate::wire::error::to_status;
 use crate::wire::fetch::{from_fetch, from_watch, to_fetched, to_tips};
 use crate::wire::records::{
-    EventEncoder, ITERATOR_START, SUBSCRIPTION_START, StartFields, from_expected, from_record, from_run, from_start,
-    to_begun, to_forwarded, to_opened, to_read, to_verdict,
+    Accepted, EventEncoder, ITERATOR_START, SUBSCRIPTION_START, StartFields, from_expected, from_record, from_run,
+    from_start, to_begun, to_forwarded, to_opened, to_read, to_verdict,
 };
 use crate::wire::shard_index;
 use crate::wire::slices::{from_slices, numbers_of, plain_bytes, to_appended};

@@ -22,7 +22,8 @@ use super::metadata::{from_metadata, to_metadata};
 use super::zone::{from_omitted, to_omitted};
 use super::{from_range, to_range};
 use crate::call::{Begun, Child, Error, Event, Numbers, OpenedProducer, PutOptions, Read, Verdict};
-use crate::read::{Accepted, Piece, StoredRecord, StoredRecords};
+pub use crate::read::Accepted;
+use crate::read::{Piece, StoredRecord, StoredRecords};
 
 // ---------------------------------------------------------------- writing
 
