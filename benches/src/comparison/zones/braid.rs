@@ -12,6 +12,9 @@ use crate::comparison::retry::retry;
 
 const NARROW_SHARDS: u32 = 4;
 
+/// As [`Cluster::configure`] names them.
+const ZONE_NAMES: [&str; NODES] = ["a", "b", "c"];
+
 pub struct ZonedBraid {
     braid: Braid,
     network: Network,
@@ -49,7 +52,8 @@ impl ZonedBraid {
     /// A new client that is given the node of its zone, and learns of the others.
     async fn client_in(&self, zone: Zone) -> Client {
         self.network.move_clients_to(zone);
-        let options = self.braid.client.options().clone();
+        let mut options = self.braid.client.options().clone();
+        options.zone = Some(ZONE_NAMES[zone].to_owned());
         Client::connect(vec![self.endpoints[zone].clone()], options).await.expect("a client")
     }
 }
