@@ -34,7 +34,11 @@ impl ClusterFacts {
         }
         let Some(rebalanced) = &self.chores.rebalanced else { return Ok(()) };
         // The balancer may remove an unused group after the rebalance, and takes a replica from one node of each zone.
-        let tolerance = 1 + rebalanced.iter().filter(|group| self.catalog.was_removed(**group)).count();
+        // It may have added that group while the request for the rebalance was still being retried.
+        let first_added = rebalanced.iter().map(|group| group.0 + 1).max().unwrap_or(1);
+        let added = (first_added..self.catalog.next_group().0).map(GroupId);
+        let groups = rebalanced.iter().copied().chain(added);
+        let tolerance = 1 + groups.filter(|group| self.catalog.was_removed(*group)).count();
         if imbalance(&self.catalog) > tolerance {
             return Err(format!(
                 "after a rebalance, the zones' nodes have {:?} replicas",
