@@ -94,6 +94,7 @@ mod tests {
             record: Record {
                 partition_key: PartitionKey::new("key".into()).unwrap(),
                 explicit_hash: None,
+                metadata: Default::default(),
                 data: (*data).into(),
             },
         };

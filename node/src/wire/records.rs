@@ -502,7 +502,7 @@ mod tests {
                 arrival_s: arrival_ms / 1000,
             },
             arrival_ms,
-            record: from_record("", offset.to_string().into(), "key".into(), "").unwrap(),
+            record: from_record("", offset.to_string().into(), "key".into(), "", None).unwrap(),
         };
         let records = [(7, 1_999), (8, 1_999), (9, 2_000)].into_iter().map(stored).collect();
         Event { records, omitted: None, gap: None, continuation: None, behind_ms: 0, ended: None }
@@ -560,7 +560,7 @@ mod tests {
             |message| message.runs[0].records.truncate(20),
         ];
         for change in changes {
-            let mut message = to_encoded(&event().records).unwrap();
+            let mut message = to_encoded(&event().records, Accepted::default()).unwrap();
             change(&mut message);
             assert!(from_encoded(message.clone()).is_err(), "{message:?}");
         }
