@@ -347,7 +347,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("routing", &["control"]),
     ("call", &["access", "config", "memory", "read", "routing", "sealing", "tier"]),
     ("wire", &["call", "read"]),
-    ("remote", &["call", "routing", "wire"]),
+    ("remote", &["call", "read", "routing", "wire"]),
     (
         "service",
         &[

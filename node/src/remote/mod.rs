@@ -445,6 +445,15 @@ pub async fn ask_omitted(
     zone::from_reply(error::from_tables(&asked.await.map_err(Error::lost)?)?)
 }
 
+/// The other side of [`ask_omitted`]: decodes the request, and encodes the records that `read` finds.
+pub async fn serve_omitted<Found>(request: &[u8], read: impl FnOnce(Omitted) -> Found) -> Result<bytes::Bytes, Error>
+where
+    Found: Future<Output = Result<StoredRecords, Error>>,
+{
+    let omitted = zone::from_omitted(request)?.ok_or_else(|| Error::invalid("omitted", "is missing"))?;
+    read(omitted).await.map(zone::to_reply)
+}
+
 /// Tells a group's leader how far a subscription with omitted records has got.
 pub async fn report_delivered(
     catalog: &CatalogHandle,

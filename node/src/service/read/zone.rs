@@ -21,10 +21,9 @@ use super::window::Windows;
 use crate::call::{Call, Delivered, Error, Omission, Omitted, Origin, Reason};
 use crate::memory::Memory;
 use crate::read::{GroupReader, StoredRecords};
-use crate::remote::ask_omitted;
+use crate::remote::{ask_omitted, serve_omitted};
 use crate::service::cluster::{Cluster, Leader, serve_encoded};
 use crate::service::group_readers::GroupReaders;
-use crate::wire::zone::{from_omitted, to_reply};
 
 /// How long a follower may take to apply records that its leader has applied. A healthy one needs an fsync.
 const APPLY_WAIT: Duration = Duration::from_millis(500);
@@ -173,11 +172,13 @@ impl ZoneReads {
 
     /// On any replica: serves another node's request for omitted records.
     pub async fn on_omitted(&self, request: &[u8]) -> Result<Bytes, Error> {
-        let omitted = from_omitted(request)?.ok_or_else(|| Error::invalid("omitted", "is missing"))?;
-        if !self.cluster.group(omitted.group)?.is_leader() {
-            reachable!(Mark::ReadFromNeighbor);
-        }
-        self.read_here(&omitted, Instant::now() + RESPONSE).await.map(to_reply)
+        let read = |omitted: Omitted| async move {
+            if !self.cluster.group(omitted.group)?.is_leader() {
+                reachable!(Mark::ReadFromNeighbor);
+            }
+            self.read_here(&omitted, Instant::now() + RESPONSE).await
+        };
+        serve_omitted(request, read).await
     }
 
     /// On the leader: serves another node's [`Delivered`] report.
