@@ -102,7 +102,7 @@ impl Writes {
             Box::pin(self.cluster.in_force(Level::PRODUCERS)).await?;
         }
         if !call.is_forwarded() && self.cluster.in_catalog(|catalog| catalog.distributes_evenly(routes.stream.id)) {
-            distribution::distribute(&mut records, options);
+            distribution::distribute(&mut records, &routes, options);
         }
         let mut verdicts = self.append_records(call, routes, &records, options).await?;
         if let Some(numbers) = &options.numbers
