@@ -121,6 +121,9 @@ impl Details {
         if self.stream.deletion_protection {
             rows.push(("protection", "it can't be deleted".into()));
         }
+        if self.stream.even_distribution {
+            rows.push(("distribution", "AUTO: puts ignore partition keys, so a key's records have no order".into()));
+        }
         if let Some(producer) = &self.stream.only_producer {
             rows.push(("written by", format!("producer {producer} only")));
         }

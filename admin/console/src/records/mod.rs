@@ -125,7 +125,9 @@ impl Source {
             shards.retain(|shard| shard.ending_number.is_none_or(|end| end.arrival_s >= unix_ms(time) / 1_000));
         }
         // Only if necessary: a record with an explicit hash key is in another shard than its key says.
-        if shards.len() > SHARDS_MAX && !filter.key.is_empty() {
+        // With even distribution, all records are.
+        let is_too_wide = shards.len() > SHARDS_MAX && !filter.key.is_empty();
+        if is_too_wide && !client.describe_stream(&stream).await.is_ok_and(|found| found.even_distribution) {
             let hash = HashKey::of_partition_key(&filter.key);
             shards.retain(|shard| shard.keys.contains(hash));
         }
