@@ -320,7 +320,7 @@ async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<(),
         client.set_deletion_protection(name, true).await.map_err(unprotected)?;
     }
     if let Some(switch) = args.compression {
-        let unchanged = |error| Failure::from(error).and(&Failure::failed(format!("Stream {name} exists.")));
+        let unchanged = |failure: Failure| failure.and(&Failure::failed(format!("Stream {name} exists.")));
         set_compression(client, name, &switch).await.map_err(unchanged)?;
     }
     if let Some(Autoscale(bounds @ Some(_))) = args.autoscale {
@@ -330,11 +330,13 @@ async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<(),
 }
 
 /// Below feature level 21 nothing is compressed, and the cluster would refuse even "off".
-async fn set_compression(client: &Client, name: &str, switch: &str) -> Result<(), braid_client::Error> {
-    let now = client.describe_stream(name).await?;
+async fn set_compression(client: &Client, name: &str, switch: &str) -> Result<(), Failure> {
     let is_on = switch == "on";
-    if is_on || now.takes_metadata {
+    if client.describe_stream(name).await?.takes_metadata {
         client.set_compression(name, is_on).await?;
+    } else if is_on {
+        return Err(Failure::new(Exit::Refused, "compression needs feature level 21")
+            .hint("Upgrade all nodes, and run `braid cluster upgrade --finalize`."));
     }
     Ok(())
 }
@@ -356,6 +358,9 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
         deletion_protection,
         no_wait,
     } = args;
+    if encrypt.as_deref() == Some("on") && compression.as_deref() == Some("on") {
+        return Err(Failure::usage("an encrypted stream can't be compressed"));
+    }
     let now = client.describe_stream(&name).await?;
     let mut settings = StreamSettings::default();
     let changes_limits = limits.default_limits || limits.named.over(now.limits.into()) != now.limits.into();

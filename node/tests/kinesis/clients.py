@@ -678,6 +678,7 @@ def attributes(endpoints):
     kinesis.update_stream_mode(StreamARN=arn, StreamModeDetails={"StreamMode": "PROVISIONED"})
     equal(kinesis.active("s")["StreamModeDetails"], {"StreamMode": "PROVISIONED"})
 
+    refused("ValidationException", kinesis.create_stream, StreamName="w", ShardCount=1, WarmThroughputMiBps=5)
     kinesis.create_stream(StreamName="w", StreamModeDetails={"StreamMode": "ON_DEMAND"}, WarmThroughputMiBps=5)
     equal(kinesis.active("w")["WarmThroughput"], {"TargetMiBps": 5, "CurrentMiBps": 5})
     equal(len(kinesis.list_shards(StreamName="w")["Shards"]), 5)

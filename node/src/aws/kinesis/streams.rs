@@ -46,6 +46,11 @@ impl KinesisCall<'_> {
                 let warm = input.integer("WarmThroughputMiBps").map(attributes::warm).transpose()?;
                 i64::from(Limits::DEFAULT.shards_for(warm.unwrap_or(0)).max(SHARDS_ON_DEMAND))
             }
+            (false, Some(_)) if input.integer("WarmThroughputMiBps").is_some() => {
+                return Err(Fault::validation(
+                    "WarmThroughputMiBps must not be provided when the stream mode is PROVISIONED.",
+                ));
+            }
             (false, Some(shards)) => shards,
             (false, None) => {
                 return Err(Fault::validation("ShardCount must be provided when the stream mode is PROVISIONED."));

@@ -58,6 +58,10 @@ impl Streams {
         change: AttributeChange,
     ) -> Result<Changed, Error> {
         let before = self.attributes(call, name).await?;
+        if matches!(change, AttributeChange::Compression { .. } | AttributeChange::Distribution { .. }) {
+            // An older leader of the catalog could not even decode the command.
+            self.cluster.in_force(change.level()).await?;
+        }
         if let AttributeChange::Policy { consumer, policy: Some(text) } = &change {
             let consumer = consumer.as_ref().map(|consumer| Target::consumer(name, consumer.as_str()));
             let (resource, _) = self.access.resource(&consumer.unwrap_or_else(|| Target::Stream(name.clone())));
