@@ -146,6 +146,7 @@ async fn a_dead_node_is_evacuated_after_the_maintenance_and_readmitted_when_it_r
 async fn a_replica_that_cannot_be_repaired_is_rebuilt_in_place() {
     let mut cluster = TestCluster::start_with(healing).await;
     let (admin, stream) = create(&cluster, 1).await;
+    admin.set_compression("s", false).await.unwrap();
     fill(&admin, 250).await;
     let corruptions: [fn(std::path::PathBuf) -> std::io::Result<()>; 2] =
         [std::fs::remove_dir_all, |dir| std::fs::remove_file(dir.join("segment-000000000002"))];

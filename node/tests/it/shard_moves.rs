@@ -147,6 +147,7 @@ async fn retention_and_deletion_free_a_former_homes_log() {
     let former = cluster.node(0).groups().get(GroupId(1)).unwrap();
     for deletes in [true, false] {
         let (admin, stream) = create(&cluster, 1).await;
+        admin.set_compression("s", false).await.unwrap();
         admin.move_shards("s", SHARDS, former.id()).await.unwrap();
         for _ in 0..8 {
             put(&stream, 1, 60 << 10).await;

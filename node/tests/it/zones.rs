@@ -6,7 +6,7 @@ use braid_proto::v1::ShardIteratorType as Kind;
 use braid_stream::GroupId;
 
 use crate::bad_bytes::metrics_page;
-use crate::support::calls::{self, client, create, entry, texts, whole};
+use crate::support::calls::{self, client, create_uncompressed, entry, texts, whole};
 use crate::support::{BOUND, TestCluster, eventually, zone};
 
 const SHARD: &str = "shardId-000000000000";
@@ -35,7 +35,7 @@ impl Zones {
         })
         .await;
         let mut client = client(&cluster, 0).await;
-        create(&mut client, "s", 1).await;
+        create_uncompressed(&mut client, "s", 1).await;
         let records = Vec::from_iter((0..count).map(|n| format!("{n:010}").repeat(RECORD_BYTES / 10)));
         for batch in records.chunks(5) {
             let records = batch.iter().map(|data| entry("key", data)).collect();

@@ -38,6 +38,7 @@ fn play<F: Future<Output = Vec<u64>> + Send>(seed: u64, faults: impl FnOnce(Worl
         scene.play(Duration::from_secs(600), async {}, async move {
             let client = connect(&world).await;
             client.create_and_wait_active("s", 2, StreamSettings::default()).await.unwrap();
+            client.set_compression("s", false).await.unwrap();
             let history = write(client.clone(), 0..HISTORY, Arc::default()).await;
             let stop = Arc::new(AtomicBool::new(false));
             let load = task::spawn(write(client.clone(), HISTORY..u64::MAX, stop.clone()));

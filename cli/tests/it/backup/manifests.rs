@@ -110,6 +110,7 @@ async fn backups_and_salvages_have_the_objects_that_manifests_list() {
     fs::create_dir(&bucket).unwrap();
     let old = OneNode::start(root, "old", None).await;
     old.client.create_and_wait_active("s", 1, StreamSettings::default().local_retention(Duration::ZERO)).await.unwrap();
+    old.client.set_compression("s", false).await.unwrap();
     let texts = Vec::from_iter((1_000..).take(OBJECTS).map(|number| number.to_string().repeat(SEGMENT_BYTES / 4)));
     old.put_and_evict(&texts[..OBJECTS - 2]).await;
     // Each round of uploads ends with the folds that are due.

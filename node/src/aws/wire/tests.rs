@@ -20,7 +20,7 @@ fn refused(name: &str, body: &str) -> Fault {
 
 #[test]
 fn the_table_has_every_operation_of_the_face() {
-    assert_eq!(table().operations().count(), 44);
+    assert_eq!(table().operations().count(), 45);
     for operation in table().operations() {
         assert_eq!(operation.input, format!("{}Input", operation.name));
     }

@@ -86,6 +86,12 @@ async fn what_is_damaged_at_the_leader_is_given_by_another_replica() {
     for n in 0..RECORDS {
         client.put_record(put("s", "k", &format!("{n}-{data}"))).await.unwrap();
     }
+    // A leader that has to send a corrupt entry to a follower restarts its replica.
+    let has_all = |node: usize| {
+        let replica = cluster.node(node).groups().get(braid_stream::ids::GroupId(group)).unwrap();
+        replica.state(|state| state.shards().any(|shard| shard.next.0 == RECORDS as u64))
+    };
+    crate::support::eventually("all replicas to have the records", || (0..3).all(has_all).then_some(())).await;
     let leads =
         |status: v1::ClusterStatusResponse| status.groups.iter().find(|it| it.group == group).unwrap().leader_node;
     let led_by = leads(client.cluster_status(v1::ClusterStatusRequest {}).await.unwrap().into_inner());
