@@ -17,8 +17,9 @@ use braid_stream::ids::NodeId;
 
 const RECORD_BYTES: usize = 16 << 10;
 
-/// Records before the cluster grows. Their copy takes some seconds.
-const HISTORY: u64 = 100;
+/// Records before the cluster grows. Their copy takes some seconds, since each group needs several requests: the limit on
+/// copies delays only the requests after the first.
+const HISTORY: u64 = 300;
 
 /// The records that were acknowledged, and the number of those that were sent.
 struct Written {
