@@ -45,7 +45,7 @@ pub struct Endpoints {
     #[arg(long, value_name = "FILE", env = "BRAID_KEY_FILE", help_heading = "Everywhere", global = true)]
     pub key_file: Option<PathBuf>,
 
-    /// The zone that this machine is in; records are then read from that zone's nodes
+    /// Read records from the nodes in this zone
     #[arg(long, value_name = "ZONE", env = "BRAID_CLIENT_ZONE", help_heading = "Everywhere", global = true)]
     pub client_zone: Option<String>,
 

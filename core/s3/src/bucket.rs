@@ -13,7 +13,7 @@ use object_store::{ListResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload}
 
 use crate::{S3, explain};
 
-/// The hash of so many bytes takes a millisecond or more.
+/// Hashing a payload of this size takes at least a millisecond.
 const LARGE_PAYLOAD_BYTES: usize = 1 << 20;
 
 #[async_trait]

@@ -34,7 +34,7 @@ trait Deployment {
 
     fn network(&self) -> &Network;
 
-    /// Creates a stream. Returns the zone that leads it, or its first part.
+    /// Creates a stream. Returns the zone that leads it, or that leads its first shard.
     async fn create(&self, stream: &str, width: Width) -> Zone;
 
     /// A publisher in `zone`. Use it before the next client is made.

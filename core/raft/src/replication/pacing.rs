@@ -21,7 +21,7 @@ const IN_FLIGHT_MAX: usize = 3;
 /// [`IN_FLIGHT_MAX`], a round trip of 20 ms would limit a group to 150 MB/s.
 const ROUND_TRIP_PER_ENTRY: Duration = Duration::from_millis(2);
 
-/// So many full entries fill the HTTP/2 window of the stream to a follower.
+/// Eight full entries fill the HTTP/2 window of the stream to a follower.
 const FULL_IN_FLIGHT_MAX: usize = 8;
 
 /// Each record of an entry after the first adds this much to the next pause. Pauses therefore reach their limit above
@@ -36,7 +36,7 @@ pub(super) struct Pacing {
     pause_max: Duration,
     proposed_at: Instant,
     pause: Duration,
-    /// A full batch waits while so many entries are in flight.
+    /// The most entries in flight, if the next batch is full.
     full_in_flight_max: usize,
 }
 
