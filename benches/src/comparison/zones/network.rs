@@ -3,12 +3,16 @@
 //! Servers advertise the same addresses to all clients, so a proxy can't tell a client's zone. Instead, all clients are in one
 //! zone at a time.
 
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use braid_jepsen::cluster::NODES;
 
 use crate::proxy::{Direction, Link, Proxy, Throttle, sleep_until};
+
+const PINGS: usize = 51;
 
 /// The index of a zone, and of its server.
 pub type Zone = usize;
@@ -58,6 +62,27 @@ impl Network {
         state.bytes_per_s = bytes_per_s;
     }
 
+    /// The median round trip of a byte through such a proxy. Its threads wake a little late, so this exceeds what was set.
+    pub fn measure_round_trip(&self) -> io::Result<Duration> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let state = self.state.clone();
+        let border = move |direction| Border { state: state.clone(), zone: 0, port: Port::Peers, direction };
+        let proxy = Proxy::start(&listener.local_addr()?.to_string(), border);
+        let client = TcpStream::connect(&proxy.address)?;
+        let (server, _) = listener.accept()?;
+        let mut round_trips = Vec::new();
+        for _ in 0..PINGS {
+            let began = Instant::now();
+            for (mut from, mut to) in [(&client, &server), (&server, &client)] {
+                from.write_all(&[1])?;
+                to.read_exact(&mut [0])?;
+            }
+            round_trips.push(began.elapsed());
+        }
+        round_trips.sort_unstable();
+        Ok(round_trips[PINGS / 2])
+    }
+
     /// TCP's payload between zones so far, in both directions.
     pub fn crossed_bytes(&self) -> u64 {
         lock(&self.state).crossed_bytes
@@ -94,9 +119,6 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
-    use std::net::{TcpListener, TcpStream};
-
     use braid_jepsen::cluster::BOUND;
 
     use super::*;
