@@ -147,7 +147,7 @@ test("the keyboard reaches a shard, and the link to it can be shared", async () 
 
 test("a stream shows its local and tiered bytes", async () => {
   const { cluster, page } = env;
-  await cluster.braid("stream", "create", "archive", "--local-retention", "0s");
+  await cluster.braid("stream", "create", "archive", "--local-retention", "0s", "--compression", "off");
   await cluster.put("archive", [["key", "x".repeat(5000)]]);
   await page.goto("/streams");
   await page.getByRole("link", { name: "archive" }).click();
