@@ -92,6 +92,8 @@ pub struct ProducerOptions {
     /// Maximum size of a batch, data plus partition keys: up to 5 MiB. A record that is larger goes alone.
     pub max_batch_bytes: u64,
     /// Maximum number of batches in flight per Raft group: 1 to 1,024. (A shard is never in more than one of them.)
+    ///
+    /// With 0, the default, it follows the distance: one for every 3.5 ms that a call takes without queues, from 8 to 13.
     pub max_in_flight_per_group: usize,
     /// Maximum size of all unresolved records, including a few hundred bytes of bookkeeping per record: 1 byte to 4 GiB.
     /// `put` and `reserve` wait for room. A single record above the limit is accepted once nothing else is buffered.
@@ -121,7 +123,7 @@ impl Default for ProducerOptions {
             linger: Duration::ZERO,
             max_batch_records: limits::APPEND_RECORDS_MAX,
             max_batch_bytes: limits::PUT_BYTES_MAX,
-            max_in_flight_per_group: 8,
+            max_in_flight_per_group: 0,
             max_buffered_bytes: 64 << 20,
             delivery_timeout: Duration::from_secs(60),
             aggregate_bytes: None,
@@ -153,7 +155,7 @@ impl ProducerOptions {
     fn check(&self, record_bytes_max: usize) -> Result<(), Error> {
         within("max_batch_records", self.max_batch_records, 1..=limits::APPEND_RECORDS_MAX)?;
         within("max_batch_bytes", self.max_batch_bytes, 1..=limits::PUT_BYTES_MAX)?;
-        within("max_in_flight_per_group", self.max_in_flight_per_group, 1..=IN_FLIGHT_MAX)?;
+        within("max_in_flight_per_group", self.max_in_flight_per_group, 0..=IN_FLIGHT_MAX)?;
         within("max_buffered_bytes", self.max_buffered_bytes, 1..=BUFFERED_BYTES_MAX)?;
         some_time("delivery_timeout", self.delivery_timeout)?;
         if self.linger >= self.delivery_timeout {
@@ -268,7 +270,7 @@ impl Producer {
         let rules = Rules {
             records_max: options.max_batch_records,
             bytes_max: options.max_batch_bytes.min(limits::PUT_BYTES_MAX - overhead),
-            in_flight_max: options.max_in_flight_per_group,
+            in_flight_max: Some(options.max_in_flight_per_group).filter(|batches| *batches > 0),
             linger: options.linger,
             delivery_timeout: options.delivery_timeout,
             retry_unknown: options.retry_unknown,

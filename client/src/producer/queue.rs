@@ -46,6 +46,15 @@ const BUSY_LINGERS: u32 = 4;
 /// The same wait without a linger.
 const BUSY_WAIT: Duration = Duration::from_millis(8);
 
+/// The automatic limit of a lane's batches in flight, if its leader is near. More would only wait there, until it refuses them.
+const WINDOW_MIN: usize = 8;
+
+/// A longer call allows one batch for each such part of its duration: 300 MB/s, over twice what a Raft group is meant for.
+const LATENCY_PER_BATCH: Duration = Duration::from_micros(3_500);
+
+/// A node refuses a stream's calls beyond this many MiB in progress, even if its followers are distant.
+const WINDOW_MAX: usize = 13;
+
 /// The most entries that a batch reserves: more records than these are mostly in runs.
 const BATCH_CAPACITY: usize = 1_024;
 
@@ -78,6 +87,9 @@ pub(super) struct Batch<T> {
     /// Single records and runs.
     pub records: Vec<Pending<T>>,
     slices: Vec<Slice>,
+    cut_at: Instant,
+    /// Whether its lane had nothing else in flight.
+    is_first: bool,
 }
 
 /// A shard's part of a batch.
@@ -145,9 +157,30 @@ struct Lane {
     /// The end of the pause after the last batch. It applies only without a linger.
     rested: Option<Instant>,
     in_flight: usize,
+    /// The shortest call since the lane was last idle. Longer ones have waited in queues, which a larger window would only lengthen.
+    /// If the node is overloaded, even this one has, so each such refusal takes a batch off the window.
+    latency: Duration,
 }
 
 impl Lane {
+    fn has_room(&self, rules: &Rules) -> bool {
+        let under_way = (self.latency.as_micros() / LATENCY_PER_BATCH.as_micros()) as usize;
+        self.in_flight < rules.in_flight_max.unwrap_or(under_way.clamp(WINDOW_MIN, WINDOW_MAX))
+    }
+
+    fn settled<T>(&mut self, batch: &Batch<T>, first_verdict: &Verdict, now: Instant) {
+        self.in_flight -= 1;
+        let took = now - batch.cut_at;
+        match first_verdict {
+            Verdict::Acked(_) if batch.is_first => self.latency = took,
+            Verdict::Acked(_) => self.latency = self.latency.min(took),
+            Verdict::Refused(error) if error.reason() == Some(Reason::Overloaded) => {
+                self.latency = self.latency.saturating_sub(LATENCY_PER_BATCH);
+            }
+            _ => {}
+        }
+    }
+
     /// When to send a batch that is not full. As in Nagle's algorithm, it waits for the answer to the batch in flight: the
     /// leader would not write it any sooner, and every call costs CPU time at both ends.
     fn send_at(&self, rules: &Rules) -> Option<Instant> {
@@ -236,7 +269,7 @@ impl<T: Token> Queues<T> {
             let group = *self.lanes.iter().find_map(|(group, lane)| {
                 let due =
                     lane.send_at(rules)? <= now || hurry || lane.records >= records_max || lane.bytes >= bytes_max;
-                (due && lane.in_flight < rules.in_flight_max).then_some(group)
+                (due && lane.has_room(rules)).then_some(group)
             })?;
             let batch = self.cut_lane(group, now, given_up);
             if batch.records.is_empty() {
@@ -257,7 +290,7 @@ impl<T: Token> Queues<T> {
         let due = self
             .lanes
             .values()
-            .filter(|lane| lane.in_flight < self.rules.in_flight_max)
+            .filter(|lane| lane.has_room(&self.rules))
             .filter_map(|lane| lane.send_at(&self.rules))
             .min();
         let pause = self.paused.first().map(|(until, _)| *until);
@@ -269,7 +302,7 @@ impl<T: Token> Queues<T> {
         let ((records_max, bytes_max), idle) = (self.rules.full_batch(), Lane::default());
         let lanes = || self.routes.groups().iter().map(|group| self.lanes.get(group).unwrap_or(&idle));
         let due = lanes().map(|lane| lane.delayed(now + self.rules.linger, &self.rules));
-        let sending = || lanes().filter(|lane| lane.in_flight < self.rules.in_flight_max);
+        let sending = || lanes().filter(|lane| lane.has_room(&self.rules));
         Some(Slack {
             until: due.chain(self.next_wake()).min().filter(|until| *until > now)?,
             records: records_max.saturating_sub(sending().map(|lane| lane.records).max().unwrap_or(0)),
@@ -300,8 +333,7 @@ impl<T: Token> Queues<T> {
     ) -> Settled<T> {
         let batch = self.in_flight.remove(&id).expect("it is in flight");
         assert_eq!(batch.records.len(), verdicts.len(), "a verdict per record");
-        let lane = self.lanes.get_mut(&batch.group).expect("it was cut there");
-        lane.in_flight -= 1;
+        self.lanes.get_mut(&batch.group).expect("it was cut there").settled(&batch, &verdicts[0], now);
 
         let mut settled = Settled { resolved: Vec::with_capacity(verdicts.len()), relist: false };
         let (mut records, mut verdicts) = (batch.records.into_iter(), verdicts.into_iter());
@@ -386,7 +418,7 @@ impl<T: Token> Queues<T> {
     fn cut_lane(&mut self, group: GroupId, now: Instant, given_up: &mut Vec<(T, Outcome)>) -> Batch<T> {
         let lane = self.lanes.get_mut(&group).expect("it was found");
         let records = Vec::with_capacity(lane.records.min(self.rules.full_batch().0).min(BATCH_CAPACITY));
-        let mut batch = Batch { group, records, slices: Vec::new() };
+        let mut batch = Batch { group, records, slices: Vec::new(), cut_at: now, is_first: lane.in_flight == 0 };
         let (mut count, mut bytes) = (0, 0);
         while let Some(&position) = lane.ready.front() {
             lane.prefetch(&self.shards);

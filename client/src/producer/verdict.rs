@@ -27,8 +27,8 @@ pub(super) struct Rules {
     pub records_max: usize,
     /// Data plus partition keys.
     pub bytes_max: u64,
-    /// Batches in flight per group.
-    pub in_flight_max: usize,
+    /// Batches in flight per group. `None`: the limit follows the latency.
+    pub in_flight_max: Option<usize>,
     pub linger: Duration,
     /// Time from the put until the producer gives up.
     pub delivery_timeout: Duration,

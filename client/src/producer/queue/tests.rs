@@ -32,7 +32,7 @@ pub(in crate::producer) fn rules() -> Rules {
     Rules {
         records_max: 8,
         bytes_max: 200,
-        in_flight_max: 2,
+        in_flight_max: Some(2),
         linger: Duration::from_millis(2),
         delivery_timeout: Duration::from_secs(60),
         retry_unknown: false,
@@ -301,6 +301,36 @@ fn a_stream_in_several_groups_pauses_longer() {
         let group = queues.in_flight(id).unwrap().group;
         assert_eq!(queues.lanes[&group].rested, Some(now + Duration::from_millis(pause_ms)));
     }
+}
+
+#[test]
+fn the_window_follows_the_latency_unless_it_is_set() {
+    for (in_flight_max, latency_ms, window) in [(None, 1, 8), (None, 40, 11), (None, 5_000, 13), (Some(3), 40, 3)] {
+        let rules = Rules { records_max: 1, in_flight_max, ..rules() };
+        let mut queues = Queues::new(rules, Routes::of(&even(64, 1)).unwrap());
+        let began = Instant::now();
+        queues.push(pending("first", began, 0));
+        let (id, _) = cut(&mut queues, began);
+        let shard = queues.in_flight(id).unwrap().slices[0].shard;
+        let now = began + Duration::from_millis(latency_ms);
+        queues.settle(id, vec![acked(shard, 0)], now, &mut |_| 0);
+        (1..1_000).for_each(|token| queues.push(pending(&token.to_string(), now, token)));
+        let batches = std::iter::from_fn(|| queues.cut(now, true, &mut Vec::new()).map(|(id, _)| id));
+        assert_eq!(batches.count(), window, "at {latency_ms} ms");
+    }
+}
+
+#[test]
+fn an_overloaded_node_shrinks_the_window() {
+    let mut queues = Queues::new(rules(), Routes::of(&even(1, 1)).unwrap());
+    let now = Instant::now();
+    queues.push(pending("key", now, 0));
+    let (id, _) = cut(&mut queues, now + rules().linger);
+    let group = queues.in_flight(id).unwrap().group;
+    queues.lanes.get_mut(&group).unwrap().latency = 10 * LATENCY_PER_BATCH;
+    let overloaded = Verdict::Refused(Error::refused(Reason::Overloaded, "busy".to_owned()));
+    queues.settle(id, vec![overloaded], now + rules().linger, &mut |_| 0);
+    assert_eq!(queues.lanes[&group].latency, 9 * LATENCY_PER_BATCH);
 }
 
 #[test]
