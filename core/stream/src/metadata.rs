@@ -32,6 +32,12 @@ pub struct Metadata<B = Bytes>(B);
 pub type MetadataRef<'a> = Metadata<&'a [u8]>;
 
 impl Metadata {
+    /// The most headers of a record.
+    pub const HEADERS_MAX: usize = HEADERS_MAX;
+
+    /// The longest name of a header, in bytes.
+    pub const NAME_BYTES_MAX: usize = u8::MAX as usize;
+
     /// Starts without headers and without a time.
     pub fn builder() -> MetadataBuilder {
         MetadataBuilder::default()

@@ -9,10 +9,6 @@ use tracing::warn;
 
 use crate::message::Message;
 
-/// A record's limits. The limit on a message's properties keeps its headers within their size.
-const HEADERS_MAX: usize = 64;
-const NAME_BYTES_MAX: usize = 255;
-
 const CONTENT_TYPE: &str = "content-type";
 
 /// The headers of the record that a rule makes of `message`. The content type describes only an unchanged payload.
@@ -25,7 +21,8 @@ pub fn from_message(message: &Message, data: &[u8]) -> Metadata {
     {
         headers.push((CONTENT_TYPE, content_type));
     }
-    let fitting = headers.iter().filter(|(name, _)| name.len() <= NAME_BYTES_MAX).take(HEADERS_MAX);
+    // The limit on a message's properties keeps its headers within their size.
+    let fitting = headers.iter().filter(|(name, _)| name.len() <= Metadata::NAME_BYTES_MAX).take(Metadata::HEADERS_MAX);
     let builder = fitting.fold(Metadata::builder(), |builder, (name, value)| builder.header(name, value));
     let metadata = builder.build().unwrap_or_default();
     count_left_out("limit", headers.len() - metadata.headers().count());
@@ -85,8 +82,10 @@ mod tests {
 
     #[test]
     fn the_first_properties_that_fit_are_kept() {
-        let fitting = Vec::from_iter((1..HEADERS_MAX).map(|n| n.to_string()).chain(["n".repeat(NAME_BYTES_MAX)]));
-        let all = [vec!["n".repeat(NAME_BYTES_MAX + 1)], fitting.clone(), vec!["last".into()]].concat();
+        let fitting = Vec::from_iter(
+            (1..Metadata::HEADERS_MAX).map(|n| n.to_string()).chain(["n".repeat(Metadata::NAME_BYTES_MAX)]),
+        );
+        let all = [vec!["n".repeat(Metadata::NAME_BYTES_MAX + 1)], fitting.clone(), vec!["last".into()]].concat();
         assert_eq!(names(&message(all), "payload"), fitting);
     }
 }
