@@ -39,6 +39,9 @@ impl Run {
             self.do_chore(Chore::SwitchCompression(stream.into())).await;
             self.do_chore(Chore::RecordBackup).await;
         }
+        if Rng::of(self.plan.seed, "write modes").chance(150) {
+            self.do_chore(Chore::WriteModes).await;
+        }
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };
         self.do_chore(last).await;
         self.await_removals().await?;

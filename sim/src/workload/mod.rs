@@ -44,6 +44,7 @@ mod transformer;
 mod trials;
 mod upgrade;
 mod upkeep;
+mod write_modes;
 mod writer;
 
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use braid_client::{Client, Error, GroupId, NodeId, ReplicaFault, StorageStatus, 
 use braid_env::time::{self, Instant};
 
 use super::liveness::Answering;
-use super::{RETRY, lost_object, producer, trials};
+use super::{RETRY, lost_object, producer, trials, write_modes};
 use crate::history::{Note, Recorder};
 
 const DEADLINE_MS: u64 = 5_000;
@@ -53,6 +53,8 @@ pub enum Chore {
     /// Gives up the unreadable objects of all streams.
     AcceptLosses,
     WithdrawLosses,
+    /// The trial of `write_modes.rs`.
+    WriteModes,
     /// This and the following are the trials of `trials.rs`, most of them with a stream's name.
     Put(String),
     Interleave,
@@ -163,6 +165,7 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::Consume(stream) => trials::consume(&client, stream).await?,
         Chore::Protect(stream) => trials::protect(&client, stream).await?,
         Chore::SwitchCompression(stream) => trials::switch_compression(&client, stream).await?,
+        Chore::WriteModes => write_modes::try_write_modes(&client).await?,
         Chore::RecordBackup => trials::record_backup(&client).await?,
     }
     Ok(())
