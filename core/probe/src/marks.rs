@@ -134,6 +134,7 @@ marks! {
     LeaseRevoked "raft.lease_revoked" Reachable "a follower stopped promising leases to a leader whose stream had ended";
     EarlyElection "raft.early_election" Reachable "a follower is about to start a pre-vote before its election timeout";
     FollowerHurried "raft.follower_hurried" Sometimes "a follower gets entries or the commit index early, because a reader waits there";
+    ShortSlicesRestored "raft.short_slices_restored" Reachable "a follower has decompressed the short slices of an entry";
     SpareTookOver "raft.spare_took_over" Sometimes "the spare follower acknowledged an entry before the other one";
     LeaseMistaken "raft.lease_mistaken" Reachable "openraft reported a valid lease without answers from a majority";
     PeerRefused "raft.peer_refused" Reachable "a message was refused because of its sender's identity";

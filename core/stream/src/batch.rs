@@ -9,6 +9,7 @@
 //!                                                                 hash key u128 | digest u32 | producer's name
 //!         flag 4, with flag 2: a bookmark of 32 bytes precedes the producer's name
 //!         flag 8: compressed. In the records' place:            | their length u32 | one or more zstd frames
+//!         flag 16, without flag 8: too short to compress alone. It may travel compressed with others (`transit.rs`).
 //! record  flags u8 | 0 u8 | key bytes u16 | data bytes u32 | explicit hash u128, if flag 1
 //!         | metadata bytes u16 and metadata (`metadata.rs`), if flag 4 | key | data
 //!         flag 2: a sealed record. Its data are all of it, sealed, and it has neither key nor hash here.
@@ -53,6 +54,11 @@ const SLICE_FLAG_NEXT: u8 = 1;
 const SLICE_FLAG_NUMBERED: u8 = 2;
 const SLICE_FLAG_BOOKMARK: u8 = 4;
 const SLICE_FLAG_COMPRESSED: u8 = 8;
+const SLICE_FLAG_SHORT: u8 = 16;
+const SLICE_FLAGS_COMPRESSION: u8 = SLICE_FLAG_COMPRESSED | SLICE_FLAG_SHORT;
+/// The leader compresses no shorter slice alone. Four JSON logs shrink to 0.4 of their size so, and to 0.15 in transit with others.
+/// A higher bound would save more traffic, and take more disk space.
+const ALONE_BYTES_MIN: usize = 1_280;
 const PLAIN_LENGTH_BYTES: usize = 4;
 /// No zstd frame with content is shorter.
 const FRAME_BYTES_MIN: usize = 9;
@@ -250,13 +256,14 @@ impl BatchBuilder {
             out.extend_from_slice(&[*flags, u8::try_from(extension.len()).expect("checked at compile time"), 0, 0]);
             out.extend_from_slice(extension);
             let start = out.len();
-            if !self.compressed.contains(&shard.stream) {
-                parts.for_each(|part| part.encode(&mut out));
-            } else if encode_compressed(parts, plain, &mut out) {
+            if self.compressed.contains(&shard.stream) {
+                let flag = encode_compressed(parts, plain, &mut out);
                 let stored = out.len() - start;
                 out[header + 12..][..4].copy_from_slice(&(stored as u32).to_le_bytes());
-                out[header + 16] |= SLICE_FLAG_COMPRESSED;
+                out[header + 16] |= flag;
                 saved += plain - stored;
+            } else {
+                parts.for_each(|part| part.encode(&mut out));
             }
             let mut nth = 0;
             for &i in run {
@@ -271,9 +278,9 @@ impl BatchBuilder {
     }
 }
 
-/// Appends a slice's records, which have `plain` bytes. Returns whether it has compressed them. Frames that a client has made
-/// are kept as they are.
-fn encode_compressed<'a>(parts: impl Iterator<Item = &'a Part> + Clone, plain: usize, out: &mut BytesMut) -> bool {
+/// Appends a slice's records, which have `plain` bytes. Returns the slice's flag of compression, or 0. Frames that a client has
+/// made are kept as they are.
+fn encode_compressed<'a>(parts: impl Iterator<Item = &'a Part> + Clone, plain: usize, out: &mut BytesMut) -> u8 {
     let start = out.len();
     let mut frames = Vec::new();
     for part in parts.clone() {
@@ -288,22 +295,24 @@ fn encode_compressed<'a>(parts: impl Iterator<Item = &'a Part> + Clone, plain: u
             None => part.encode(out),
         }
     }
-    if frames.is_empty() && !compression::is_promising(&out[start..]) {
-        return false;
+    if frames.is_empty() && compression::looks_random(&out[start..]) {
+        return 0;
+    }
+    if frames.is_empty() && plain < ALONE_BYTES_MIN {
+        return SLICE_FLAG_SHORT;
     }
     if out.len() > start {
         frames.push(compression::frame(&out[start..]).into());
     }
     out.truncate(start);
     let stored = PLAIN_LENGTH_BYTES + frames.iter().map(Bytes::len).sum::<usize>();
-    let pays = plain <= compression::PLAIN_BYTES_MAX && compression::saves_enough(plain, stored);
-    if pays {
-        out.put_u32_le(plain as u32);
-        frames.iter().for_each(|frame| out.put_slice(frame));
-    } else {
+    if plain > compression::PLAIN_BYTES_MAX || !compression::saves_enough(plain, stored) {
         parts.for_each(|part| part.encode(out));
+        return 0;
     }
-    pays
+    out.put_u32_le(plain as u32);
+    frames.iter().for_each(|frame| out.put_slice(frame));
+    SLICE_FLAG_COMPRESSED
 }
 
 fn slice_of((shard, terms, _): &(ShardId, u32, Part)) -> (ShardId, u32) {
@@ -399,6 +408,11 @@ impl Slice {
         self.flags & SLICE_FLAG_COMPRESSED != 0
     }
 
+    /// Whether its stream is compressed, but the slice is too short for that alone.
+    pub fn is_short(&self) -> bool {
+        self.flags & SLICE_FLAG_SHORT != 0
+    }
+
     /// Its records in `payload`. They share the buffer, unless they have to be decompressed.
     pub fn read(&self, payload: &Bytes) -> Result<Records, BatchError> {
         let mut region = payload.slice(self.records());
@@ -410,7 +424,7 @@ impl Slice {
     }
 
     fn term_flags(&self) -> u8 {
-        self.flags & !SLICE_FLAG_COMPRESSED
+        self.flags & !SLICE_FLAGS_COMPRESSION
     }
 
     fn start(&self) -> usize {
@@ -468,9 +482,9 @@ impl BatchView {
         self.has_terms && self.slices().any(|slice| slice.flags & SLICE_FLAG_BOOKMARK != 0)
     }
 
-    /// Whether any slice is compressed.
-    pub fn has_compressed(&self) -> bool {
-        self.slices().any(|slice| slice.is_compressed())
+    /// Whether any slice is compressed, or may be in transit.
+    pub fn uses_compression(&self) -> bool {
+        self.slices().any(|slice| slice.flags & SLICE_FLAGS_COMPRESSION != 0)
     }
 
     /// Number of slices in the batch; at least 1.
@@ -557,8 +571,9 @@ fn slice_at(payload: &[u8], at: usize) -> Result<Slice, BatchError> {
         return Err(BatchError::Truncated { at });
     };
     let bookmark = if flags & SLICE_FLAG_NUMBERED == 0 { 0 } else { SLICE_FLAG_BOOKMARK };
-    let term_flags = flags & !SLICE_FLAG_COMPRESSED;
-    let known = term_flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | bookmark) == 0;
+    let term_flags = flags & !SLICE_FLAGS_COMPRESSION;
+    let known = term_flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | bookmark) == 0
+        && flags & SLICE_FLAGS_COMPRESSION != SLICE_FLAGS_COMPRESSION;
     if !known || (term_flags == 0) != terms.is_empty() || term_flags != 0 && Terms::decode(flags, terms).is_none() {
         return Err(BatchError::UnknownFlags { at: at + 16 });
     }

@@ -162,7 +162,7 @@ impl GroupCommand {
             GroupCommand::Extents(command) => command.level(),
             GroupCommand::Migration(_) | GroupCommand::DeviceStore(_) => Level::SLOTS,
             GroupCommand::Tier(command) => command.level(),
-            GroupCommand::Append(batch) if batch.has_compressed() => Level::ZONES,
+            GroupCommand::Append(batch) if batch.uses_compression() => Level::ZONES,
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
             GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,

@@ -46,7 +46,12 @@ pub fn compress(plain: &[u8]) -> Option<Bytes> {
 
 /// Whether `plain` is long enough, and a sample of it does not look like random or compressed data.
 pub fn is_promising(plain: &[u8]) -> bool {
-    if !(PLAIN_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&plain.len()) {
+    (PLAIN_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&plain.len()) && !looks_random(plain)
+}
+
+/// Whether a sample of `plain` looks like random or compressed data. False if it is too short to tell.
+pub(crate) fn looks_random(plain: &[u8]) -> bool {
+    if plain.len() < SAMPLE {
         return false;
     }
     // Runs of bytes, since single ones at a fixed distance could all fall into the headers of equal records.
@@ -57,7 +62,7 @@ pub fn is_promising(plain: &[u8]) -> bool {
             seen[usize::from(byte / 64)] |= 1 << (byte % 64);
         }
     }
-    seen.iter().map(|bits| bits.count_ones()).sum::<u32>() <= DISTINCT_MAX
+    seen.iter().map(|bits| bits.count_ones()).sum::<u32>() > DISTINCT_MAX
 }
 
 /// Whether the smaller form is worth decompressing for every reader.

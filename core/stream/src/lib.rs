@@ -52,6 +52,7 @@ pub mod slot;
 pub mod tables;
 pub mod throttle;
 pub mod tier;
+pub mod transit;
 pub mod versioned;
 
 pub use batch::{BatchBuilder, BatchView, Terms};

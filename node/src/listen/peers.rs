@@ -34,7 +34,9 @@ use crate::call::Error;
 use crate::clock::{self, NodeClock};
 use crate::control::{Membership, Past, on_propose};
 use crate::grpc::{Api, EdgeLayer};
-use crate::peer::{Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, answer_probe, check_size, error, reply};
+use crate::peer::{
+    Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, answer_probe, check_size, decompress_entries, error, reply,
+};
 use crate::replication::{GroupReplica, Groups, receive, suspect_leader};
 use crate::service::Service;
 use crate::tier::vouch;
@@ -212,7 +214,7 @@ impl PeerService {
         let mut pipelines: BTreeMap<u32, receive::Pipeline> = BTreeMap::new();
         let room = Room::default();
         let mut sender = None;
-        while let Some(Ok(frame)) = frames.next().await {
+        while let Some(Ok(mut frame)) = frames.next().await {
             let from = (NodeId(frame.from_node), frame.from_incarnation);
             let to = (NodeId(frame.to_node), frame.to_incarnation);
             if let Err(why) = directory.check(&other_end, &frame.cluster_id, from, to) {
@@ -227,7 +229,11 @@ impl PeerService {
                 continue;
             }
             sender = Some(from.0);
-            if let Some(answer) = self.answer_at_once(&frame, &directory) {
+            let immediate = match decompress_entries(&mut frame) {
+                Ok(()) => self.answer_at_once(&frame, &directory),
+                Err(why) => Some(error(&frame, &why)),
+            };
+            if let Some(answer) = immediate {
                 if replies.send(answer).await.is_err() {
                     break;
                 }

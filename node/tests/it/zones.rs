@@ -101,6 +101,28 @@ async fn fetch(client: &mut calls::Client) -> v1::FetchRecordsResponse {
     client.fetch_records(request).await.unwrap().into_inner()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn slices_of_single_records_cross_zones_compressed() {
+    let zones = Zones::start(1, true).await;
+    let mut client = client(&zones.cluster, zones.leader).await;
+    calls::create(&mut client, "wide", 500).await;
+    let line = |nth: usize| format!("GET /orders/{nth} 200 ").repeat(10);
+    let before = zones.metric(zones.leader, "braid_peer_bytes_total", "cross_zone").await;
+    let mut written = 0;
+    for call in 0..20 {
+        let records = Vec::from_iter((call * 500..(call + 1) * 500).map(|nth| entry(&nth.to_string(), &line(nth))));
+        written += records.iter().map(|record| record.data.len()).sum::<usize>();
+        let request = v1::PutRecordsRequest { stream_name: "wide".into(), records, ..Default::default() };
+        assert_eq!(client.put_records(request).await.unwrap().into_inner().failed_record_count, 0);
+    }
+    let replica = |node: usize| zones.cluster.node(node).groups().get(GroupId(1)).unwrap();
+    let has_all = |node| replica(node).state(|group| group.shards().map(|shard| shard.next.0).sum::<u64>() == 10_001);
+    eventually("all replicas to have the records", || (0..3).all(has_all).then_some(())).await;
+    let crossed = zones.metric(zones.leader, "braid_peer_bytes_total", "cross_zone").await - before;
+    // Without compression, the two followers would get more than twice as much as was written.
+    assert!(crossed < written, "{crossed} bytes for {written}");
+}
+
 /// The subscription is longer than the leader's window.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_and_its_neighbor_read_in_their_zone() {

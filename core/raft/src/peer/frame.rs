@@ -11,6 +11,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
 use super::link::MESSAGE_BYTES_MAX;
+use super::transit::{WireEntry, compress_entries};
 
 /// The number of the field `PeerFrame.entries`.
 const ENTRIES: u32 = 9;
@@ -21,14 +22,16 @@ const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Travels as a [`PeerFrame`] with these entries. That type and tonic's encoder would each copy every record for each follower.
 pub(super) struct RequestFrame {
     frame: PeerFrame,
-    entries: Vec<Entry>,
+    entries: Vec<WireEntry>,
     encoded_len: usize,
 }
 
 impl RequestFrame {
     /// Refuses a request that is too long: the peer would end the stream, and with it the requests of all other Raft groups.
-    pub fn new(frame: PeerFrame, entries: Vec<Entry>) -> Result<RequestFrame, String> {
-        let field = |entry: &Entry| key_len(ENTRIES) + encoded_len_varint(entry.wire_len() as u64) + entry.wire_len();
+    pub fn new(mut frame: PeerFrame, entries: Vec<Entry>) -> Result<RequestFrame, String> {
+        let entries = compress_entries(&entries, &mut frame);
+        let field =
+            |entry: &WireEntry| key_len(ENTRIES) + encoded_len_varint(entry.wire_len() as u64) + entry.wire_len();
         let encoded_len = frame.encoded_len() + entries.iter().map(field).sum::<usize>();
         if encoded_len > MESSAGE_BYTES_MAX {
             return Err(format!("a request of {encoded_len} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"));
@@ -40,7 +43,7 @@ impl RequestFrame {
 /// The requests as gRPC messages, in pieces. A large payload is a piece of its own, and shares the log's buffer.
 pub(super) fn encode(requests: &[RequestFrame]) -> Vec<Bytes> {
     let is_shared = |payload: &Bytes| payload.len() >= SHARED_BYTES_MIN;
-    let payloads = requests.iter().flat_map(|request| &request.entries).map(Entry::payload);
+    let payloads = requests.iter().flat_map(|request| &request.entries).map(|entry| &entry.payload);
     let shared: usize = payloads.filter(|payload| is_shared(payload)).map(Bytes::len).sum();
     let total: usize = requests.iter().map(|request| PREFIX_BYTES + request.encoded_len).sum();
     let (mut pieces, mut copied) = (Vec::new(), BytesMut::with_capacity(total - shared));
@@ -51,11 +54,11 @@ pub(super) fn encode(requests: &[RequestFrame]) -> Vec<Bytes> {
         for entry in &request.entries {
             encode_key(ENTRIES, WireType::LengthDelimited, &mut copied);
             encode_varint(entry.wire_len() as u64, &mut copied);
-            copied.put_slice(&entry.wire_header());
-            if is_shared(entry.payload()) {
-                pieces.extend([copied.split().freeze(), entry.payload().clone()]);
+            copied.put_slice(&entry.header);
+            if is_shared(&entry.payload) {
+                pieces.extend([copied.split().freeze(), entry.payload.clone()]);
             } else {
-                copied.put_slice(entry.payload());
+                copied.put_slice(&entry.payload);
             }
         }
     }
@@ -116,7 +119,7 @@ mod tests {
         let expected = [PeerFrame { entries: whole, ..frame.clone() }, frame.clone()];
         let requests = [entries, Vec::new()].map(|entries| RequestFrame::new(frame.clone(), entries).unwrap());
         let pieces = encode(&requests);
-        assert_eq!((pieces.len(), pieces[1].as_ptr()), (3, requests[0].entries[1].payload().as_ptr()));
+        assert_eq!((pieces.len(), pieces[1].as_ptr()), (3, requests[0].entries[1].payload.as_ptr()));
         let decoder = Counted::<PeerFrame, PeerFrame>::default().decoder();
         let decoded = Streaming::new_request(decoder, Full::<Bytes>::from(pieces.concat()), None, None);
         assert_eq!(decoded.try_collect::<Vec<_>>().await.unwrap(), expected);

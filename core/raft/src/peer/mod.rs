@@ -12,6 +12,7 @@ mod frame;
 mod health;
 mod link;
 mod probe;
+mod transit;
 
 pub use bounds::{Room, TooLong, Unanswered, check_body, check_size};
 pub use dial::Dialer;
@@ -20,3 +21,4 @@ pub use frame::{Refusal, UNKNOWN_FRAME, error, reply};
 pub use health::{Health, LinkState, LinkStates};
 pub use link::{Lane, LinkError, Links, MESSAGE_BYTES_MAX, PendingReply};
 pub use probe::{answer_probe, probe_peers};
+pub use transit::decompress_entries;

@@ -94,6 +94,7 @@ fn appends() -> Vec<(&'static str, GroupCommand)> {
         ("Append/explicit-hash", append(Terms::default(), record(sample()))),
         ("Append/metadata", append(Terms::default(), with_metadata.into())),
         ("Append/compressed", compressed_append()),
+        ("Append/short", short_append()),
         ("Append/encrypted", append(Terms::default(), Stored::Sealed("ciphertext".into()))),
         ("Append/conditional", append(Terms { next: sample(), ..Terms::default() }, record(None))),
         ("Append/bookmark", append(Terms { numbered: Some(bookmarked), ..Terms::default() }, record(None))),
@@ -106,10 +107,18 @@ fn compressed_append() -> GroupCommand {
     let frame = b"\x28\xb5\x2f\xfd\x04\x48\x9d\x00\x00\x60\x00\x00\x03\x00\x58\x02\x00\x00\x6b\x65\x79\x78\x01\x00\x54\x2a\x90\x04\x47\x25\x99\xd4";
     let records = EncodedRecords::parse_received(frame[..].into(), 611).unwrap();
     assert!(records.records().eq([Record::new(PartitionKey::parse("key").unwrap(), vec![b'x'; 600])]));
+    append_with_compression(Part::Encoded(records))
+}
+
+fn short_append() -> GroupCommand {
+    append_with_compression(Record::new(PartitionKey::parse("key").unwrap(), "data").into())
+}
+
+fn append_with_compression(part: Part) -> GroupCommand {
     let shard: ShardId = sample();
     let mut batch = BatchBuilder::new(1_700_000_000_000);
     batch.compress(shard.stream);
-    batch.push(shard, Part::Encoded(records));
+    batch.push(shard, part);
     GroupCommand::decode(batch.finish().payload).unwrap()
 }
 

@@ -65,10 +65,12 @@ fn json_shrinks_and_needs_level_21() {
 #[test]
 fn random_and_short_slices_stay_as_they_are() {
     assert!(!compression::is_promising(&encode(&random(100))));
-    for records in [random(100), json(2)] {
+    for (records, is_short) in [(random(100), false), (random(4), false), (json(2), true), (json(20), true)] {
         let batch = compressed_batch(&records);
-        assert!(!batch.has_compressed());
+        let slice = batch.slices().next().unwrap();
+        assert_eq!((slice.is_compressed(), slice.is_short()), (false, is_short));
         assert_eq!(read(&batch), records);
+        assert_eq!(GroupCommand::Append(batch).level() == Level::ZONES, is_short);
     }
 }
 

@@ -33,3 +33,4 @@ mod scaling;
 mod sequence;
 mod slice;
 mod throttle;
+mod transit;
