@@ -71,6 +71,10 @@ pub struct StreamRoutes {
     pub scaling: Option<Progress>,
     /// The bounds within which the stream scales with its load, if it does.
     pub autoscale: Option<Bounds>,
+    /// Whether its new records are compressed.
+    pub is_compressed: bool,
+    /// Whether it spreads records evenly over its shards, whatever their keys are.
+    pub distributes_evenly: bool,
 }
 
 impl StreamRoutes {
@@ -221,13 +225,23 @@ impl Router {
         // Clone while the catalog is locked; sort after that.
         let found = catalog.state(|c| {
             let it = c.stream(name)?;
-            Some((c.revision(), it.clone(), c.to_come(it.id), c.scaling(it.id), c.autoscale(it.id)))
+            let modes = (c.is_compressed(it.id), c.distributes_evenly(it.id));
+            Some((c.revision(), it.clone(), c.to_come(it.id), c.scaling(it.id), c.autoscale(it.id), modes))
         });
-        let (revision, stream, to_come, scaling, autoscale) =
+        let (revision, stream, to_come, scaling, autoscale, (is_compressed, distributes_evenly)) =
             found.ok_or_else(|| RouteError::NoStream(name.clone()))?;
         let map = stream.shard_map().expect("the catalog's open ranges tile the hash space");
         let limits = stream.limits.resolve();
-        let routes = Arc::new(StreamRoutes { stream, to_come, map, limits, scaling, autoscale });
+        let routes = Arc::new(StreamRoutes {
+            stream,
+            to_come,
+            map,
+            limits,
+            scaling,
+            autoscale,
+            is_compressed,
+            distributes_evenly,
+        });
         let mut cache = self.cache.lock().expect("no panic while locked");
         if cache.revision < revision {
             *cache = RouteCache { revision, streams: BTreeMap::new() };
@@ -459,6 +473,11 @@ impl Router {
     /// The nodes on which the catalog places a data group's replicas.
     fn placement(&self, group: GroupId) -> Vec<NodeId> {
         self.catalog().ok().and_then(|catalog| catalog.state(|c| c.groups().get(&group).cloned())).unwrap_or_default()
+    }
+
+    /// The round trip to the most distant peer.
+    pub fn longest_round_trip(&self) -> Duration {
+        self.membership.health().map_or(Duration::ZERO, |health| health.longest_round_trip())
     }
 
     fn is_down(&self, node: NodeId) -> bool {

@@ -192,6 +192,11 @@ impl Health {
         peers.iter().filter_map(|peer| links.get(peer)).flat_map(|link| &link.round_trips).min().copied()
     }
 
+    /// The round trip to the most distant peer, without queues. Zero if no probe was answered yet.
+    pub fn longest_round_trip(&self) -> Duration {
+        self.lock().values().filter_map(|link| link.round_trips.iter().min().copied()).max().unwrap_or_default()
+    }
+
     /// This node's links, by its own probes.
     pub fn states(&self) -> LinkStates {
         self.lock().iter().map(|(peer, link)| (*peer, link.state)).collect()

@@ -132,7 +132,7 @@ impl Writes {
         };
         let admitted = self.admit(append, group, &items, terms, verdicts);
         let parts = admitted.items.iter().map(|(item, _)| to_part(item, cipher.as_ref())).collect();
-        let is_compressed = self.is_compressed(append) && group.state(|state| state.level()) >= Level::ZONES;
+        let is_compressed = append.routes.is_compressed && group.state(|state| state.level()) >= Level::ZONES;
         let outcomes = match group.append_parts(parts, admitted.terms, is_compressed).await {
             Ok(outcomes) => outcomes,
             Err(error) => {

@@ -101,7 +101,7 @@ impl Writes {
         } else if options.has_terms() {
             Box::pin(self.cluster.in_force(Level::PRODUCERS)).await?;
         }
-        if !call.is_forwarded() && self.cluster.in_catalog(|catalog| catalog.distributes_evenly(routes.stream.id)) {
+        if !call.is_forwarded() && routes.distributes_evenly {
             distribution::distribute(&mut records, &routes, options);
         }
         let mut verdicts = self.append_records(call, routes, &records, options).await?;
@@ -153,10 +153,6 @@ impl Writes {
         Ok(verdicts)
     }
 
-    fn is_compressed(&self, append: &Append<'_>) -> bool {
-        self.cluster.in_catalog(|catalog| catalog.is_compressed(append.routes.stream.id))
-    }
-
     /// Refuses the whole call if its stream overloads this node. Another node has already admitted a call that it forwards.
     fn shed_or_admit(&self, call: &Call, routes: &StreamRoutes, cost: u64) -> Result<Option<PutPermit<'_>>, Error> {
         if call.is_forwarded() {
@@ -171,9 +167,11 @@ impl Writes {
         })
     }
 
-    /// Notices which groups this node has started to lead: their shards' token buckets fill from then on.
+    /// Notices which groups this node has started to lead: their shards' token buckets fill from then on. Also notices how distant
+    /// their followers may be.
     pub async fn notice_leaderships(&self, groups: &Groups) {
         self.throttle.notice(groups);
+        self.shedder.set_round_trip(self.cluster.router.longest_round_trip());
     }
 
     /// Drops the counters of deleted streams and forgotten shards.

@@ -37,6 +37,13 @@ const ALLOWANCE_MIN: u64 = 2 << 20;
 /// The allowance grows back by this much per second. All at once, it would make the next small puts slow again.
 const ALLOWANCE_GROWTH: f64 = (1 << 20) as f64;
 
+/// Between distant zones, puts in progress are on the wire, and wait in no queue. So every allowance is higher by the round trip at
+/// this rate, which is also the one that a group's pacing allows.
+const ON_THE_WIRE_BYTES_PER_S: f64 = (500 << 20) as f64;
+
+/// A group has at most five more entries in flight for the distance. Further puts would wait in its backlog.
+const ON_THE_WIRE_MAX: u64 = 5 << 20;
+
 /// A small put that takes longer is slow.
 const SLOW: Duration = Duration::from_millis(100);
 
@@ -58,6 +65,8 @@ struct Load {
     slow_at: Option<Instant>,
     /// When a group last refused a stream's large put. Such puts end quickly, so their times show no overload.
     refused_at: BTreeMap<StreamId, Instant>,
+    /// To the most distant peer.
+    round_trip: Duration,
 }
 
 /// The allowance that was cut `at`, unless it has grown back.
@@ -99,14 +108,21 @@ impl Shedder {
         let mut load = self.lock();
         let allowance = load.slow_at.and_then(|at| reduced_allowance(at, now)).unwrap_or(ALLOWANCE_MAX);
         let after_refusal = load.refused_at.get(&stream).and_then(|at| reduced_allowance(*at, now));
+        let round_trip = load.round_trip;
+        let on_the_wire = ((round_trip.as_secs_f64() * ON_THE_WIRE_BYTES_PER_S) as u64).min(ON_THE_WIRE_MAX);
         let in_progress = load.streams.entry(stream).or_insert(InProgress { bytes: 0, newest_ended: now });
+        let waiting = in_progress.bytes.saturating_sub(on_the_wire);
         let delay = now - in_progress.newest_ended;
-        let is_behind = in_progress.bytes >= allowance && delay > DELAY_MAX;
-        if is_behind || after_refusal.is_some_and(|allowance| in_progress.bytes >= allowance) {
+        let is_behind = waiting >= allowance && delay > DELAY_MAX + round_trip;
+        if is_behind || after_refusal.is_some_and(|allowance| waiting >= allowance) {
             return Err(delay.clamp(DELAY_MAX, RETRY_MAX));
         }
         in_progress.bytes += bytes;
         Ok(PutPermit { shedder: self, stream, bytes, began: now })
+    }
+
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.lock().round_trip = round_trip;
     }
 
     fn small_put_ended(&self, stream: StreamId, began: Instant, now: Instant) {
@@ -185,6 +201,18 @@ mod tests {
         assert!(shedder.admit(FLOOD, records(500), later).is_ok());
         drop(permits);
         assert!(shedder.lock().streams.is_empty());
+    }
+
+    #[test]
+    fn distance_raises_the_allowance() {
+        for (round_trip_ms, admitted) in [(0, 8), (4, 10), (20, 13), (200, 13)] {
+            let shedder = Shedder::default();
+            shedder.set_round_trip(Duration::from_millis(round_trip_ms));
+            let began = Instant::now();
+            let _first = shedder.admit(FLOOD, 1 << 20, began).unwrap();
+            let others = Vec::from_iter((0..30).map_while(|_| shedder.admit(FLOOD, 1 << 20, began + RETRY_MAX).ok()));
+            assert_eq!(1 + others.len(), admitted, "at {round_trip_ms} ms");
+        }
     }
 
     #[test]
