@@ -190,7 +190,7 @@ impl Plan {
             _ => Plan::draw_large(seed, profile),
         };
         if !matches!(profile, Profile::Reference | Profile::Idle) {
-            plan.workload.shrink_window(Rng::of(seed, "window").u64());
+            plan.workload.vary_links(Rng::of(seed, "window").u64());
         }
         plan
     }

@@ -98,6 +98,14 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
+/// The number of threads that run tasks. One with simulated seams, and outside of a runtime.
+pub fn worker_threads() -> usize {
+    match tokio::runtime::Handle::try_current() {
+        Ok(runtime) if Seams::current().is_real() => runtime.metrics().num_workers(),
+        _ => 1,
+    }
+}
+
 /// Lets other tasks run that are ready.
 pub async fn yield_now() {
     let mut yielded = false;

@@ -27,6 +27,8 @@ pub enum Limit {
     LongChainExtents,
     /// The bytes of omitted records that a leader may be ahead of a subscriber.
     SubscriptionWindow,
+    /// The connections that carry entries to one peer. The simulator raises this one: its nodes have a single thread.
+    BulkLanes,
 }
 
 /// Returns `value`, unless the simulator has shrunk the limit.

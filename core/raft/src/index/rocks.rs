@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,10 +40,11 @@ use super::{IndexEntry, IndexError, RecordIndex, Wait, bisect_time};
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
 /// A pack takes about 690 bytes in memory, so a buffer holds about 195,000 slices between flushes.
 const WRITE_BUFFER_BYTES: usize = 8 << 20;
-/// One is being filled while the other is written to disk.
-const WRITE_BUFFERS: i32 = 2;
-/// One flush and one compaction at a time: the index must not compete with the log for the disk.
-const BACKGROUND_JOBS: i32 = 2;
+/// A node has a write buffer and a background job for this many worker threads. With fewer jobs, a stall would stop all its groups.
+const THREADS_PER_WRITE_BUFFER: usize = 4;
+/// With two, one buffer is filled while the other is flushed, beside one compaction. More would compete with the log for a small
+/// machine's disk.
+const WRITE_BUFFERS: RangeInclusive<usize> = 2..=8;
 /// A new file goes to the disk in pieces of this size. Otherwise, its final fsync writes all of it, and the log's fsyncs wait behind that.
 const SYNC_BYTES: u64 = 512 << 10;
 /// Compaction begins at this many sorted runs. Every segment ends with a small flush, and with RocksDB's default of four, each entry is
@@ -386,8 +388,10 @@ fn options(create: bool) -> Options {
     options.create_if_missing(create);
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
-    options.set_max_write_buffer_number(WRITE_BUFFERS);
-    options.set_max_background_jobs(BACKGROUND_JOBS);
+    let buffers = braid_env::task::worker_threads() / THREADS_PER_WRITE_BUFFER;
+    let buffers = buffers.clamp(*WRITE_BUFFERS.start(), *WRITE_BUFFERS.end()) as i32;
+    options.set_max_write_buffer_number(buffers);
+    options.set_max_background_jobs(buffers);
     options.set_bytes_per_sync(SYNC_BYTES);
     // Writes go to all shards at the same time, so every file spans all keys. With leveled compaction, each flush would
     // rewrite a whole level. Entries are rarely read again after they were written.

@@ -1,6 +1,6 @@
 //! Streams to peers: sends requests and matches the replies by id.
 //!
-//! A node has one stream to a peer for each *lane*, each on its own connection. The *bulk* lane carries entries; the
+//! A node has one stream to a peer for each *lane*, each on its own connection. The *bulk* lanes carry entries; the
 //! *control* lane carries heartbeats and votes. So a heartbeat never waits behind megabytes of records.
 //!
 //! Invariant: requests leave in the order of [`Links::send`]. Each request is answered, or fails when its stream
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use braid_env::{task, time};
 use braid_log::Entry;
-use braid_probe::{Bug, Mark, planted, reachable};
+use braid_probe::{Bug, Limit, Mark, limit, planted, reachable};
 use braid_proto::codec::Counted;
 use braid_proto::peer::{Kind, PeerFrame};
 use braid_stream::ids::NodeId;
@@ -42,6 +42,9 @@ use super::frame::{RequestFrame, encode};
 /// Waiting requests that are encoded into one buffer.
 const TOGETHER_MAX: usize = 16;
 
+/// The peer may hold 128 MiB of unanswered requests for each lane.
+const BULK_LANES_MAX: usize = 16;
+
 /// Requests that may wait for one stream; openraft's own pipelining stays far below this.
 const QUEUE: usize = 256;
 
@@ -58,14 +61,27 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The stream to a peer that carries a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Entries.
-    Bulk,
+    /// The entries of some Raft groups: see [`Lane::for_entries`].
+    Bulk(u32),
     /// Heartbeats, votes, leadership transfers.
     Control,
     /// Probes of the link.
     Probe,
     /// Reads of sealed extents, and migrations of keyed state. Their large messages must delay neither entries nor heartbeats.
     Reads,
+}
+
+impl Lane {
+    /// The lane of this Raft group's entries.
+    pub fn for_entries(group: u32) -> Lane {
+        Lane::Bulk(group % limit(Limit::BulkLanes, bulk_lanes(task::worker_threads())) as u32)
+    }
+}
+
+/// One task encrypts all bytes of a connection, and clouds limit the rate of each. So a larger machine has more. The number is a power
+/// of two: the groups that a node leads tend to be three apart, and then fall on different lanes.
+fn bulk_lanes(worker_threads: usize) -> usize {
+    1 << (worker_threads / 2).clamp(1, BULK_LANES_MAX).ilog2()
 }
 
 /// Why a request to a peer has no answer.
@@ -230,7 +246,7 @@ impl Links {
             to_incarnation: peer.incarnation,
             kind: kind as i32,
             body,
-            entries: Vec::new(),
+            ..PeerFrame::default()
         };
         let request = RequestFrame::new(frame, entries).map_err(LinkError::Unreachable)?;
         let (tx, rx) = oneshot::channel();
@@ -373,4 +389,14 @@ async fn connect(mut channel: Channel, requests: mpsc::Receiver<RequestFrame>) -
     }
     let decoder = Counted::<PeerFrame, PeerFrame>::default().decoder();
     Ok(Streaming::new_response(decoder, body, head.status, None, Some(MESSAGE_BYTES_MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bulk_lanes_follow_the_worker_threads() {
+        assert_eq!([1, 3, 4, 7, 8, 24, 32, 192].map(bulk_lanes), [1, 1, 2, 2, 4, 8, 16, 16]);
+    }
 }

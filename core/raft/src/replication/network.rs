@@ -93,7 +93,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: NodeId, _member: &Member) -> Client {
-        self.client(target, Lane::Bulk)
+        self.client(target, Lane::for_entries(self.group))
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, _member: &Member) -> Client {

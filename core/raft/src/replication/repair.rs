@@ -381,7 +381,8 @@ impl Repairs {
 
     async fn ask(&self, node: NodeId, range: &Range<LogIndex>) -> Result<Vec<Entry>, Failure> {
         let body = wire::encode_range(range);
-        let answer = self.links.call(node, Lane::Bulk, self.group.0, Kind::Entries, body, ANSWER).await?;
+        let answer =
+            self.links.call(node, Lane::for_entries(self.group.0), self.group.0, Kind::Entries, body, ANSWER).await?;
         let entries = wire::decode_entries(answer)?;
         if entries.is_empty() { Err("it does not have it yet".into()) } else { Ok(entries) }
     }

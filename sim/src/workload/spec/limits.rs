@@ -22,6 +22,7 @@ pub struct ShrunkLimits {
     pub short_chain_extents: Option<usize>,
     pub long_chain_extents: Option<usize>,
     pub subscription_window: Option<usize>,
+    pub bulk_lanes: Option<usize>,
 }
 
 impl ShrunkLimits {
@@ -39,6 +40,7 @@ impl ShrunkLimits {
             Limit::ShortChainExtents => self.short_chain_extents,
             Limit::LongChainExtents => self.long_chain_extents,
             Limit::SubscriptionWindow => self.subscription_window,
+            Limit::BulkLanes => self.bulk_lanes,
         }
     }
 
@@ -62,10 +64,11 @@ impl WorkloadSpec {
         self.limits.rewrite_bytes = dice.percent(50).then(|| dice.between(1, 16 << 10) as usize);
     }
 
-    /// Shrinks the window of subscriptions for half of the seeds, so that a few records fill it.
-    pub fn shrink_window(&mut self, seed: u64) {
+    /// Shrinks the window of subscriptions for half of the seeds, so that a few records fill it. In some, nodes have several bulk lanes.
+    pub fn vary_links(&mut self, seed: u64) {
         let mut dice = Dice::of(seed);
         self.limits.subscription_window = dice.percent(50).then(|| dice.between(1_000, 20_000) as usize);
+        self.limits.bulk_lanes = dice.percent(30).then(|| 1 << dice.between(1, 2));
     }
 
     /// Shrinks the limits of producers, for most seeds. `is_upgraded`: the cluster begins at a feature level without pieces.
