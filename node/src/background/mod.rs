@@ -203,6 +203,7 @@ impl Background {
         let c = &self.config;
         NewCluster {
             data_groups: c.data_groups,
+            founding_groups: c.founding_groups,
             shards_per_group: c.shards_per_group,
             settings: Settings {
                 replicas: c.replicas(),

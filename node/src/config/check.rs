@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::error::{ConfigError, ConfigErrors, Source};
 use super::machine::Machine;
-use super::memory::{SHARES, default_memory, default_object_uploads, divide};
+use super::memory::{SHARES, default_founding_groups, default_memory, default_object_uploads, divide};
 use super::settings::{DefaultValue, SETTINGS, in_units};
 use super::sources::Texts;
 use super::{Founder, NodeConfig, OpenPort};
@@ -132,6 +132,10 @@ impl Check {
         let uploads = default_object_uploads(machine, memory, segment_bytes);
         self.values.entry("max_object_uploads").or_insert(uploads.into());
         let data_groups = self.value("data_groups").expect("it has a default");
+        let is_default = self.texts.get("data_groups").is_none_or(|(_, source)| *source == Source::Default);
+        let founders = self.value("cluster").map_or(0, |founders: Vec<Founder>| founders.len());
+        let by_size = if is_default { default_founding_groups(machine, memory, founders) } else { 0 };
+        self.values.insert("founding_groups".into(), by_size.into());
         let given = SHARES.iter().filter_map(|part| Some((part.field, self.value(part.field)?)));
         match divide(memory, data_groups, &given.collect::<BTreeMap<_, _>>()) {
             Ok(sizes) => {

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use braid_stream::limits::GROUPS_MAX;
+
 use super::machine::Machine;
 use super::settings::in_units;
 use super::{DirectIo, NodeConfig};
@@ -26,7 +28,15 @@ const READ_AHEAD_MAX: u64 = 256 * MIB;
 pub const OBJECT_UPLOADS_MAX: u64 = 64;
 
 /// An upload mostly waits for the object store, so one core feeds several.
-const OBJECT_UPLOADS_PER_CORE: u64 = 4;
+const OBJECT_UPLOADS_PER_CORE: u64 = 5;
+
+/// A node follows two Raft groups for each one that it leads. Each has a few tasks that can't share their work.
+const CORES_PER_LED_GROUP: u64 = 4;
+
+/// With this much, the parts that are sized for each Raft group stay far below their shares of `memory_bytes`.
+const MEMORY_PER_LED_GROUP: u64 = 4096 * MIB;
+
+const LED_GROUPS_MAX: u64 = 16;
 
 /// A part of `memory_bytes`.
 pub struct Share {
@@ -203,11 +213,20 @@ pub fn default_memory(machine: &Machine) -> u64 {
     machine.usable().map_or(MEMORY_UNKNOWN, |usable| (usable / 2).max(MEMORY_MIN))
 }
 
-/// `max_object_uploads` where it is not set. Each upload holds up to twice `segment_bytes`, and together they may take a quarter as
+/// The data groups that a new cluster of `founders` such machines can keep busy. A node on its own leads all groups, and needs no more.
+pub fn default_founding_groups(machine: &Machine, memory: u64, founders: usize) -> u64 {
+    if founders < 3 {
+        return 0;
+    }
+    let led = (machine.cores.unwrap_or(1) / CORES_PER_LED_GROUP).min(memory / MEMORY_PER_LED_GROUP);
+    (led.min(LED_GROUPS_MAX) * founders as u64).min(GROUPS_MAX as u64)
+}
+
+/// `max_object_uploads` where it is not set. Each upload holds up to twice `segment_bytes`, and together they may take a third as
 /// much as `memory`. With two, the next object is built while one is on its way.
 pub fn default_object_uploads(machine: &Machine, memory: u64, segment_bytes: u64) -> u64 {
     let by_cores = OBJECT_UPLOADS_PER_CORE * machine.cores.unwrap_or(1);
-    let by_memory = memory / 4 / (2 * segment_bytes);
+    let by_memory = memory / 3 / (2 * segment_bytes);
     by_cores.min(by_memory).clamp(2, OBJECT_UPLOADS_MAX)
 }
 

@@ -142,6 +142,8 @@ pub struct NodeConfig {
     pub cluster: Vec<Founder>,
     /// Number of data groups in a new cluster.
     pub data_groups: u32,
+    /// The data groups that a new cluster of such machines can keep busy; it starts with at least these. 0 if `data_groups` is set.
+    pub founding_groups: u32,
     /// Shards with the default limits that a stream puts into one group before it takes another. 0: it takes all.
     pub shards_per_group: u32,
     /// Time between a leader's heartbeats.

@@ -87,7 +87,8 @@ pub const SETTINGS: &[Setting] = &[
         "The initial members, the same list on every node")
         .rule("one node, or three and more in three zones"),
     setting("data_groups", whole(1, 1_000), Text("6"),
-        "Data groups a new cluster starts with")
+        "Data groups a new cluster starts with; unless it is set, one of large machines gets more")
+        .note("See [large machines](#large-machines).")
         .alike(|c| c.data_groups.to_string()),
     setting("shards_per_group", whole(0, 10_000), Text("128"),
         "Shards with the default limits that a stream puts into one Raft group before it uses another; 0 spreads it over all")
@@ -174,7 +175,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("object_cache_bytes", Kind::Size { min: 16 * MIB, max: 1024 * GIB }, Text("128MiB"),
         "Memory for records from the object store, besides memory_bytes"),
     setting("max_object_uploads", whole(1, OBJECT_UPLOADS_MAX),
-        Otherwise("4 for each core, as far as they fit into 25% of memory_bytes; at least 2"),
+        Otherwise("5 for each core, as far as they fit into a third of memory_bytes; at least 2"),
         "Objects that the node uploads or verifies at once; each takes up to twice segment_bytes, besides memory_bytes"),
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
         "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")

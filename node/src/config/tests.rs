@@ -335,9 +335,22 @@ fn on(memory: Option<u64>, limit: Option<u64>, changes: &[(&str, &str)]) -> Resu
 #[test]
 fn uploads_follow_the_cores_as_far_as_memory_allows() {
     let uploads = |memory, changes| on(Some(memory), None, changes).unwrap().max_object_uploads;
-    assert_eq!([GIB, 2 * GIB, 8 * GIB, 64 * GIB].map(|memory| uploads(memory, &[])), [2, 2, 8, 16]);
-    assert_eq!(uploads(8 * GIB, &[("segment_bytes", "128MiB")]), 4);
+    assert_eq!([GIB, 2 * GIB, 8 * GIB, 64 * GIB].map(|memory| uploads(memory, &[])), [2, 2, 10, 20]);
+    assert_eq!(uploads(8 * GIB, &[("segment_bytes", "128MiB")]), 5);
     assert_eq!(uploads(GIB, &[("max_object_uploads", "30")]), 30);
+}
+
+#[test]
+fn a_new_clusters_groups_follow_its_cores_and_memory_unless_they_are_set() {
+    let groups = |cores, memory, changes: &[(&'static str, &str)]| {
+        let base = [("node_id", "1"), ("zone", "a"), ("data_dir", "/d"), ("insecure", "on"), ("cluster", THREE)];
+        let flags = base.iter().chain(changes).map(|(name, value)| (*name, value.to_string()));
+        let machine = Machine { memory: Some(memory * GIB), limit: None, cores: Some(cores) };
+        NodeConfig::on(&machine, None, [], flags).unwrap().founding_groups
+    };
+    assert_eq!([2, 8, 16, 32, 192].map(|cores| groups(cores, 512, &[])), [0, 6, 12, 24, 48]);
+    assert_eq!([8, 32].map(|memory| groups(32, memory, &[])), [3, 12]);
+    assert_eq!(groups(32, 512, &[("data_groups", "6")]), 0);
 }
 
 #[test]

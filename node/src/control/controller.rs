@@ -43,6 +43,8 @@ const FAILURES_MAX: u32 = 8;
 pub struct NewCluster {
     /// Number of data groups.
     pub data_groups: u32,
+    /// A cluster that has none yet gets at least this many. An existing cluster gets no groups because a node is large.
+    pub founding_groups: u32,
     /// See [`Catalog::shards_per_group`](braid_stream::Catalog::shards_per_group). Existing clusters take it too.
     pub shards_per_group: u32,
     /// Cluster-wide settings.
@@ -394,7 +396,9 @@ impl Controller {
             let replicas = c.cluster().map_or(3, |cluster| cluster.settings.replicas);
             (nodes, c.groups().clone(), usize::from(replicas), c.next_group())
         });
-        let missing = (self.new_cluster.data_groups as usize).saturating_sub(existing.len());
+        let NewCluster { data_groups, founding_groups, .. } = self.new_cluster;
+        let wanted = if existing.is_empty() { data_groups.max(founding_groups) } else { data_groups };
+        let missing = (wanted as usize).saturating_sub(existing.len());
         if missing == 0 {
             return Ok(());
         }

@@ -288,6 +288,18 @@ async fn a_node_that_is_set_to_more_groups_than_the_cluster_has_becomes_ready() 
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_machines_give_a_new_cluster_more_groups() {
+    let mut cluster = TestCluster::start_with(|config| {
+        config.data_groups = 1;
+        config.founding_groups = 4;
+    })
+    .await;
+    let groups = || Some(cluster.node(0).groups().catalog()?.state(|catalog| catalog.groups().len()));
+    eventually("four groups", || groups().filter(|count| *count == 4)).await;
+    cluster.stop_all().await;
+}
+
 /// Such a learner once stayed for ever. When its node got a replica of the group again, the leader sent it nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_shall_not_vote_is_removed() {
