@@ -82,8 +82,8 @@ pub struct Args {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
     producers: u16,
 
-    /// Concurrent requests per producer and Raft group
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1_024))]
+    /// Concurrent requests per producer and Raft group; 0 follows the distance, from 8 to 13
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=1_024))]
     in_flight: u16,
 
     /// Unacknowledged records of all producers together, at full speed
