@@ -327,10 +327,10 @@ fn an_overloaded_node_shrinks_the_window() {
     queues.push(pending("key", now, 0));
     let (id, _) = cut(&mut queues, now + rules().linger);
     let group = queues.in_flight(id).unwrap().group;
-    queues.lanes.get_mut(&group).unwrap().latency = 10 * LATENCY_PER_BATCH;
+    queues.lanes.get_mut(&group).unwrap().latency = 10 * super::LATENCY_PER_BATCH;
     let overloaded = Verdict::Refused(Error::refused(Reason::Overloaded, "busy".to_owned()));
     queues.settle(id, vec![overloaded], now + rules().linger, &mut |_| 0);
-    assert_eq!(queues.lanes[&group].latency, 9 * LATENCY_PER_BATCH);
+    assert_eq!(queues.lanes[&group].latency, 9 * super::LATENCY_PER_BATCH);
 }
 
 #[test]
