@@ -132,7 +132,9 @@ def test_an_existing_source_gets_a_copy(cli, refused, stream, shop, warehouse):
     said = cli(
         "source", "update", "shop", "--table=lines", "--copy-to", warehouse.url, "--copy-password-env=PGPASSWORD"
     )
-    assert (said[0]["state"], said[0]["copy"]["state"]) == ("running", "running")
+    assert said[0]["state"] == "running"
+    # The copy is stored first, so it may wait a moment for the source's new version.
+    expect(lambda: state(cli, "delivery", "shop-copy"), "running")
     shop("INSERT INTO users VALUES (3, 'Cy')")
     expect_equal(shop, warehouse, "users", "lines")
     assert cli("source", "verify", "shop")[0]["equal"]
