@@ -254,6 +254,9 @@ fn note_missed(batch: &ShardRecords, format: Format) {
         let lost = format!("{}: {} records expired or were lost before they were read", batch.shard, batch.missed);
         note(format, &lost);
     }
+    if batch.diverged > 0 {
+        note(format, &format!("{}: it ends {} records before the start position", batch.shard, batch.diverged));
+    }
 }
 
 /// Prints up to `most` of the records; returns how many it printed.

@@ -169,6 +169,7 @@ mod tests {
             missed: 0,
             end_of_shard: !children.is_empty(),
             children: children.iter().copied().map(ShardId).collect(),
+            diverged: 0,
             reading: 0,
         }
     }

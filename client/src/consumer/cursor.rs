@@ -17,6 +17,10 @@ pub(crate) struct Cursor {
     /// The offset of the next record, if known.
     next: Option<Offset>,
     origin: Option<Origin>,
+    /// How many records the reader had read before this cursor, by its start position.
+    read_before: u64,
+    /// The highest offset up to which a node has shown that the shard has records.
+    reached: Offset,
 }
 
 /// The offset at which a consumer group began to read a shard in which it has committed nothing. The lease names it, or else the
@@ -40,7 +44,11 @@ impl Cursor {
             Position::AfterSequence(at) => Some(behind(at)),
             Position::TrimHorizon | Position::Latest | Position::AtTimestamp(_) => None,
         };
-        Cursor { position, next, origin }
+        let read_before = match position {
+            Position::AtSequence(at) | Position::AfterSequence(at) if at.is_beginning() || at.is_ending() => 0,
+            _ => next.map_or(0, |next| next.0),
+        };
+        Cursor { position, next, origin, read_before, reached: Offset::ZERO }
     }
 
     /// Passes over lost records that a node has named. Returns how many records are newly missed.
@@ -57,6 +65,7 @@ impl Cursor {
         given.retain(|record| {
             let number = record.sequence_number;
             let expected = self.expected(number.offset);
+            self.reached = self.reached.max(behind(number));
             if number.offset < expected {
                 reachable!(Mark::ConsumerDropsRepeat);
                 return false;
@@ -81,6 +90,7 @@ impl Cursor {
             self.origin_or(Offset::ZERO);
             return;
         };
+        self.reached = self.reached.max(behind(number));
         // Never move back: the node may name the last record before those already delivered.
         if self.next.is_none_or(|next| number.offset >= next) {
             self.position = Position::AfterSequence(number);
@@ -106,6 +116,11 @@ impl Cursor {
             (Position::AfterSequence(last), Some(next)) => behind(last).0.saturating_sub(next.0),
             _ => 0,
         }
+    }
+
+    /// For the end of a shard: the number of records that the reader had read, and that the shard does not have.
+    pub fn diverged_at_the_end(&self) -> u64 {
+        self.read_before.saturating_sub(self.reached.0)
     }
 
     /// Where to resume.
@@ -213,5 +228,20 @@ mod tests {
         cursor.continue_after(Some(number(9)));
         assert_eq!(cursor.position(), Position::AfterSequence(number(11)));
         assert_eq!(cursor.accept(records(&[11, 12])).records.len(), 1);
+    }
+
+    #[test]
+    fn a_start_beyond_the_shards_end_counts_the_records_between() {
+        let diverged = |start, last: Option<u64>| {
+            let mut cursor = Cursor::new(start);
+            cursor.continue_after(last.map(number));
+            cursor.diverged_at_the_end()
+        };
+        assert_eq!(diverged(Position::AfterSequence(number(9)), Some(6)), 3);
+        assert_eq!(diverged(Position::AfterSequence(number(9)), None), 10);
+        assert_eq!(diverged(Position::AfterSequence(number(9)), Some(9)), 0);
+        assert_eq!(diverged(Position::AtSequence(number(10)), Some(9)), 0);
+        assert_eq!(diverged(Position::AtSequence(SequenceNumber::ending(1, 0, 2)), Some(9)), 0);
+        assert_eq!(diverged(Position::AfterSequence(SequenceNumber::beginning(1, 0)), None), 0);
     }
 }

@@ -254,6 +254,9 @@ pub struct ShardRecords {
     /// Number of records before these that were trimmed before they could be read, or whose loss an operator has accepted.
     /// Unknown, and not counted, if a shard was forgotten as a whole, or trimmed before the consumer or its group first read it.
     pub missed: u64,
+    /// With `end_of_shard`: the number of records before the consumer's start position that the shard does not have. The stream
+    /// was restored from a backup, or is a mirror that was promoted by force, and the consumer had read further at the old site.
+    pub diverged: u64,
     /// The shard is closed and read to its end. Its children follow.
     pub end_of_shard: bool,
     /// With `end_of_shard`: the shards that follow after a split or merge, as far as the node named them.
@@ -437,6 +440,7 @@ pub(crate) async fn read_shard(
             missed: 0,
             end_of_shard: true,
             children: Vec::new(),
+            diverged: 0,
             reading: 0,
         })),
         Ok(End::Failed(error)) => Err(error),
@@ -499,7 +503,9 @@ async fn check_not_lost(client: &Client, stream: &str, shard: ShardId) -> Result
     if client.has_shard(stream, shard).await? {
         return Ok(());
     }
-    let message = format!("a restore has lost {shard}, which was opened after the backup: start at the backup's time");
+    let message = format!(
+        "a restore has lost {shard}, or a mirror's forced promotion has: start at the time up to which the stream is complete"
+    );
     Err(Error::new(ErrorKind::NotFound, message).of_shard(shard))
 }
 

@@ -13,7 +13,7 @@ use braid_proto::v1;
 use braid_stream::GroupId;
 use braid_stream::limits::GET_BYTES_MAX;
 use tokio::sync::{Semaphore, oneshot};
-use tracing::{Instrument, debug, debug_span};
+use tracing::{Instrument, debug, debug_span, warn};
 
 use super::cursor::Cursor;
 use super::lineage::{ChildShard, Start};
@@ -352,11 +352,17 @@ impl Reader {
             true => accepted.records.into_iter().flat_map(Record::unpack).collect(),
             false => accepted.records,
         };
+        let diverged = ended.map_or(0, |_| self.cursor.diverged_at_the_end());
+        if diverged > 0 {
+            let why = "it was restored, or its mirror was promoted by force";
+            warn!(stream = %self.stream, shard = %self.shard, "the shard lacks {diverged} records that were read: {why}");
+        }
         let records = ShardRecords {
             shard: self.shard,
             records,
             behind_latest: Duration::from_millis(millis_behind_latest),
             missed: lost + accepted.missed + ended.map_or(0, |_| self.cursor.missed_at_the_end()),
+            diverged,
             end_of_shard: ended.is_some(),
             children: ended.into_iter().flatten().map(|child| child.id).collect(),
             reading: 0,

@@ -46,7 +46,7 @@ class Offer:
 
     @property
     def is_empty(self) -> bool:
-        return not self.batch.records and not self.batch.missed
+        return not self.batch.records and not self.batch.missed and not self.batch.diverged
 
     @property
     def is_claimed(self) -> bool:
@@ -76,7 +76,8 @@ class _Backlog:
         chunk = self._chunk
         records = list(islice(chunk.records, most))
         position = records[-1].sequence_number if records else chunk.position
-        batch = Batch(self._shard_id, records, self._missed, timedelta(milliseconds=chunk.behind_ms), position)
+        behind = timedelta(milliseconds=chunk.behind_ms)
+        batch = Batch(self._shard_id, records, self._missed, behind, position, chunk.diverged)
         self._missed = 0
         self._left -= most
         if self._left <= 0:
@@ -266,6 +267,9 @@ class Consumer(Handle):
             return Chunk(end_of_shard=True)
         if chunk.missed:
             log.warning("retention or a lost object removed %d unread records from %s", chunk.missed, shard)
+        if chunk.diverged:
+            why = "it was restored, or its mirror was promoted by force"
+            log.warning("%s lacks %d records that were read: %s", shard, chunk.diverged, why)
         if chunk.end_of_shard and not chunk.children:
             raise NotFoundError(f"stream {self._stream} was deleted", reason="STREAM_NOT_FOUND")
         return chunk

@@ -85,6 +85,8 @@ class Batch:
     Attributes:
         missed: The number of unread records before these that retention removed, or that were in a lost object.
         behind_latest: How far the consumer is behind the shard's newest record.
+        diverged: The number of records before the consumer's checkpoint that the shard does not have. The stream was
+            restored from a backup, or is a mirror that was promoted by force. Such a batch has no records.
     """
 
     shard_id: str
@@ -93,6 +95,7 @@ class Batch:
     behind_latest: timedelta
     # For a commit: the sequence number after which reading continues, or nothing if the shard has never had a record.
     _position: str = field(default="", repr=False, compare=False)
+    diverged: int = field(default=0, repr=False)
 
     def __iter__(self) -> Iterator[Record]:
         return iter(self.records)

@@ -44,6 +44,8 @@ class Chunk:
     behind_ms: int = 0
     end_of_shard: bool = False
     children: Sequence[str] = ()
+    # At the shard's end: the records before the start position that the shard does not have.
+    diverged: int = 0
 
 
 def after(position: str) -> v1.StartingPosition:
@@ -79,6 +81,8 @@ class ShardReader:
         self.start_offset = start_offset
         self._is_counting = start_offset is not None
         self._next_offset = start_offset or 0
+        # Known after the first response.
+        self._diverged: int | None = None
         self._transport = transport
         self._stream = stream
         self._name = name
@@ -208,6 +212,8 @@ class ShardReader:
             count = len(event.records)
         has_gap = event.HasField("gap")
         end = max(end, event.gap.end_offset)
+        if self._diverged is None:
+            self._diverged = max(0, self._next_offset - end) if self._start.sequence_number else 0
         if not self._is_counting:
             self._is_counting = True
             self._next_offset = event.gap.first_offset if has_gap else end - count
@@ -222,9 +228,9 @@ class ShardReader:
             # Never "latest" again: a retry would skip the records that arrive until then.
             self._start = v1.StartingPosition(type=v1.SHARD_ITERATOR_TYPE_TRIM_HORIZON)
         children = [child.shard_id for child in event.child_shards]
-        return Chunk(
-            records, count, position, missed, has_gap, event.millis_behind_latest, event.end_of_shard, children
-        )
+        diverged = self._diverged if event.end_of_shard else 0
+        behind_ms = event.millis_behind_latest
+        return Chunk(records, count, position, missed, has_gap, behind_ms, event.end_of_shard, children, diverged)
 
 
 def _record(shard_id: str, record: v1.Record) -> Record:

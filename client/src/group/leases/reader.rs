@@ -106,7 +106,16 @@ impl ShardReader {
         if self.tips.member.options.deaggregate {
             records = records.into_iter().flat_map(Record::unpack).collect();
         }
-        Ok(ShardRecords { shard: self.shard, records, behind_latest, missed, end_of_shard, children, reading: 0 })
+        Ok(ShardRecords {
+            shard: self.shard,
+            records,
+            behind_latest,
+            missed,
+            diverged: 0,
+            end_of_shard,
+            children,
+            reading: 0,
+        })
     }
 
     fn advance(&mut self, fetched: &Fetched) {
