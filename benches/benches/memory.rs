@@ -46,7 +46,11 @@ fn group(producers: usize, count: u32) -> Group {
                 digest: 0,
                 bookmark: None,
             };
-            batch.push_slice(shard.id, &Terms { next: None, numbered: Some(numbered) }, [record.clone()]);
+            batch.push_slice(
+                shard.id,
+                &Terms { arrival_ms: None, next: None, numbered: Some(numbered) },
+                [record.clone()],
+            );
         }
         let append = GroupCommand::decode(batch.finish().payload).expect("our own batch");
         let Applied::Appended(appended) = group.apply(index + 1, &append) else { panic!("it was an append") };

@@ -18,7 +18,7 @@ Something is wrong:
 const GROUPS: &[(&str, &[&str])] = &[
     ("Stream Commands", &["stream", "shard", "scale", "put", "get", "tail", "generate", "consumer", "group", "kcl"]),
     ("SQL Commands", &["sql", "query", "alert", "schema", "reference", "dashboard"]),
-    ("Pipeline Commands", &["agent", "source", "delivery", "trigger", "channel"]),
+    ("Pipeline Commands", &["agent", "source", "mirror", "delivery", "trigger", "channel"]),
     ("Device Commands", &["thing", "rule", "job", "tunnel", "device"]),
     ("Server Commands", &["dev", "node", "worker", "gateway", "console"]),
     (

@@ -27,8 +27,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
     access, agent, alert, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery,
-    dev, device, doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource,
-    rule, scale, schema, shard, source, sql, storage, stream, tail, thing, trigger, tunnel, worker,
+    dev, device, doctor, gateway, generate, get, group, job, kcl, man, members, mirror, node, put, query, reference,
+    resource, rule, scale, schema, shard, source, sql, storage, stream, tail, thing, trigger, tunnel, worker,
 };
 use connect::Endpoints;
 use exit::{Exit, Failure};
@@ -99,6 +99,8 @@ enum Command {
     Agent(agent::Args),
     #[command(subcommand)]
     Source(source::Command),
+    #[command(subcommand)]
+    Mirror(mirror::Command),
     #[command(subcommand)]
     Delivery(delivery::Command),
     #[command(subcommand)]
@@ -233,6 +235,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Generate(args) => generate::run(args, &endpoints, output).await,
         Command::Agent(args) => agent::run(args, &endpoints, output).await,
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
+        Command::Mirror(command) => mirror::run(command, &endpoints, output).await,
         Command::Source(command) => source::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
         Command::Alert(command) => alert::run(command, &endpoints, output).await,

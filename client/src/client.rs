@@ -137,6 +137,12 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets [`ClientOptions::endpoints_only`].
+    pub fn endpoints_only(mut self, is_on: bool) -> ClientBuilder {
+        self.options.endpoints_only = is_on;
+        self
+    }
+
     /// Sets [`ClientOptions::connect_timeout`].
     pub fn connect_timeout(mut self, limit: Duration) -> ClientBuilder {
         self.options.connect_timeout = limit;

@@ -15,3 +15,8 @@ groups:
         expr: sum by (kind, name) (increase(braid_worker_records_total{outcome="expired"}[1d])) > 0
         annotations:
           summary: "Retention removed records before the {{ $labels.kind }} {{ $labels.name }} delivered them"
+      - alert: BraidMirrorLagging
+        expr: max by (name) (braid_mirror_lag_seconds > 60 or braid_worker_waiting{kind="mirror"} > 0)
+        for: 1m
+        annotations:
+          summary: "A mirror lags by over a minute, or can't copy. For the reason: braid mirror status {{ $labels.name }}"

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-const SOURCES: [&str; 6] = ["alert", "delivery", "progress", "query", "source", "trigger"];
+const SOURCES: [&str; 7] = ["alert", "delivery", "mirror", "progress", "query", "source", "trigger"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");

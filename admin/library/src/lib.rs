@@ -38,6 +38,7 @@ pub mod resources;
 #[doc(hidden)]
 pub mod drafts;
 #[doc(hidden)]
+pub mod mirrors;
 pub mod options;
 #[doc(hidden)]
 pub mod programs;

@@ -32,6 +32,7 @@ pub mod keyed;
 pub mod load;
 pub mod man;
 pub mod members;
+pub mod mirror;
 pub mod node;
 pub mod node_files;
 pub mod preflight;

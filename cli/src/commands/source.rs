@@ -9,13 +9,14 @@ use braid_stream::limits::{RECORD_BYTES_CEILING, SHARDS_ON_DEMAND};
 
 use super::resource::copy::{self, CopyFlags};
 use super::resource::edit::{self, Creation, Settings, with_default_user};
+use super::resource::remote::RemoteKey;
 use super::resource::{self, Verb, resolve, secrets, verify};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::{Format, note};
 use crate::units::size::parse_bytes;
 
-/// Copy the rows and changes of PostgreSQL tables to a stream
+/// Copy the rows and changes of PostgreSQL tables to a stream, or the records of a Kinesis stream
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// Create a source, and say whether a worker runs it
@@ -28,10 +29,12 @@ pub enum Command {
     ///     --table public.orders --stream orders --password-env PGPASSWORD
     ///   braid source create shop --from postgres://braid@db.example/shop \
     ///     --table 'public.*' --stream shop --copy-to postgres://braid@dw.example/dw
+    ///   braid source create aws --stream orders --remote-key-file aws.key \
+    ///     --from kinesis+https://kinesis.eu-west-1.amazonaws.com/orders
     #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
-    #[command(mut_arg("from", |from| from.required(true)), mut_arg("table", |table| table.required(true)))]
+    #[command(mut_arg("from", |from| from.required(true)))]
     #[command(mut_arg("remove_table", |flag| flag.hide(true)))]
-    #[command(override_usage = "braid source create [OPTIONS] --stream <S> --from <URL> --table <T> NAME")]
+    #[command(override_usage = "braid source create [OPTIONS] --stream <S> --from <URL> [--table <T>] NAME")]
     Create {
         #[command(flatten)]
         creation: Creation,
@@ -60,7 +63,7 @@ pub enum Command {
 
 #[derive(clap::Args)]
 pub struct Flags {
-    /// The database: postgres://USER@HOST/DATABASE
+    /// The database, postgres://USER@HOST/DATABASE, or the Kinesis stream, kinesis+https://HOST/STREAM
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// Add a table, as SQL spells it, or all that match a pattern such as 'public.*'; repeat it for several
@@ -94,6 +97,8 @@ pub struct Flags {
     #[arg(long, value_name = "VARIABLE")]
     password_env: Option<String>,
     #[command(flatten)]
+    remote_key: RemoteKey,
+    #[command(flatten)]
     pub copy: CopyFlags,
 }
 
@@ -105,6 +110,10 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 publication: publication.unwrap_or_default(),
                 ..Source::default()
             };
+            let reads_kinesis = flags.from.as_ref().is_some_and(|url| url.starts_with("kinesis"));
+            if flags.table.is_empty() && !reads_kinesis {
+                return Err(Failure::usage("a source that reads PostgreSQL needs --table <SCHEMA.TABLE>"));
+            }
             if flags.copy.copy_to.is_some() {
                 return copy::create(creation, spec, &flags, endpoints, format).await;
             }
@@ -133,6 +142,8 @@ impl Settings for Flags {
     const FLAGS: &'static [(&'static str, &'static str)] = &[
         ("url", "from"),
         ("tables", "table"),
+        ("warn_wal_bytes", "warn-wal"),
+        ("tracking", "track"),
         ("excluded_tables", "exclude-table"),
         ("excluded_columns", "exclude-column"),
     ];
@@ -169,7 +180,8 @@ impl Settings for Flags {
     }
 
     fn secrets(&self) -> Vec<secrets::Source<'_>> {
-        vec![secrets::Source { stem: "password", file: &self.password_file, variable: &self.password_env }]
+        let password = secrets::Source { stem: "password", file: &self.password_file, variable: &self.password_env };
+        vec![password, self.remote_key.source()]
     }
 
     async fn prepare(spec: &mut Source, client: &Client, format: Format) -> Result<(), Failure> {

@@ -25,9 +25,12 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-proto", &[], &[]),
     ("braid-pipeline", &["braid-schema", "braid-stream"], &[]),
     ("braid-runner", &["braid-schema", "braid-client", "braid-pipeline", "braid-stream", "braid-env"], &[]),
+    ("braid-mirror", &["braid-client", "braid-stream", "braid-env", "braid-probe"], &[]),
     (
         "braid-worker",
         &[
+            "braid-aws",
+            "braid-mirror",
             "braid-runner",
             "braid-schema",
             "braid-client",
@@ -101,6 +104,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-devices",
             "braid-duckdb",
             "braid-health",
+            "braid-mirror",
             "braid-pipeline",
             "braid-proto",
             "braid-stream",
@@ -134,6 +138,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-client",
             "braid-console",
             "braid-devices",
+            "braid-mirror",
             "braid-node",
             "braid-pipeline",
             "braid-env",
@@ -152,6 +157,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         "braid-sim",
         &[
             "braid-runner",
+            "braid-mirror",
             "braid-backup",
             "braid-health",
             "braid-pipeline",

@@ -12,6 +12,7 @@ pub(crate) mod documents;
 pub(crate) mod groups;
 pub(crate) mod health;
 pub(crate) mod keyed;
+mod mirrors;
 pub(crate) mod procedures;
 pub(crate) mod resources;
 pub(crate) mod roles;

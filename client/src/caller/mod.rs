@@ -61,6 +61,9 @@ pub struct ClientOptions {
     /// The zone that this client runs in, as the nodes' setting `zone` names it. The client then reads from that zone's nodes while
     /// they can serve, so that records don't cross zones. Without it, or if no node is in that zone, it reads from the leaders.
     pub zone: Option<String>,
+    /// Connect to the given endpoints alone, which forward each call, and never to an address that a node names. For a cluster
+    /// behind NAT or a load balancer. Off by default.
+    pub endpoints_only: bool,
 }
 
 impl Default for ClientOptions {
@@ -72,6 +75,7 @@ impl Default for ClientOptions {
             tls: None,
             key: None,
             zone: None,
+            endpoints_only: false,
         }
     }
 }
@@ -123,7 +127,9 @@ impl Caller {
             connections.to(address, Purpose::Calls).map_err(|_| endpoints::malformed(address))?;
         }
         let start = random::below(addresses.len() as u64) as usize;
-        let shared = Shared { nodes: Nodes::new(addresses, start), connections, options };
+        let mut nodes = Nodes::new(addresses, start);
+        nodes.is_closed = options.endpoints_only;
+        let shared = Shared { nodes, connections, options };
         Ok(Caller { shared: Arc::new(shared), deadline: None, group: GroupId::CATALOG, reads_records: false })
     }
 

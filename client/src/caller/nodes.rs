@@ -25,6 +25,8 @@ const GROUPS_MAX: usize = 65_536;
 
 pub(crate) struct Nodes {
     state: Mutex<State>,
+    /// Whether only the first addresses are ever used.
+    pub is_closed: bool,
 }
 
 struct State {
@@ -51,7 +53,7 @@ impl Nodes {
             avoided: BTreeMap::new(),
             in_zone: BTreeMap::new(),
         };
-        Nodes { state: Mutex::new(state) }
+        Nodes { state: Mutex::new(state), is_closed: false }
     }
 
     /// Every known address.
@@ -82,6 +84,9 @@ impl Nodes {
 
     /// Replaces the nodes in the client's zone with `addresses`, which are separated by commas.
     pub fn learn_zone(&self, addresses: &str) {
+        if self.is_closed {
+            return;
+        }
         let in_zone = &mut self.lock().in_zone;
         let addresses = addresses.split_terminator(',').take(ADDRESSES_MAX);
         in_zone.retain(|known, _| addresses.clone().any(|address| address == known));
@@ -105,7 +110,11 @@ impl Nodes {
             return;
         }
         let mut state = self.lock();
-        if !state.known.iter().any(|known| known == address) && state.known.len() < ADDRESSES_MAX {
+        let is_new = !state.known.iter().any(|known| known == address);
+        if is_new && self.is_closed {
+            return;
+        }
+        if is_new && state.known.len() < ADDRESSES_MAX {
             state.known.push(address.to_owned());
         }
         if state.leaders.len() < GROUPS_MAX || state.leaders.contains_key(&group) {
@@ -172,6 +181,18 @@ mod tests {
 
     fn nodes() -> Nodes {
         Nodes::new(vec!["a".to_owned(), "b".to_owned(), "c".to_owned()], 0)
+    }
+
+    #[test]
+    fn a_closed_list_follows_only_the_leaders_that_it_has() {
+        let mut nodes = Nodes::new(vec!["a".into(), "b".into()], 0);
+        nodes.is_closed = true;
+        nodes.learn_leader(GroupId(1), "b");
+        nodes.learn_leader(GroupId(2), "elsewhere");
+        nodes.learn_zone("elsewhere");
+        let now = Instant::now();
+        assert_eq!([1, 2].map(|group| nodes.address_for(Some(GroupId(group)), now)), ["b", "a"]);
+        assert_eq!(nodes.address_in_zone(None, now), None);
     }
 
     #[test]

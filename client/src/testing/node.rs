@@ -352,6 +352,9 @@ impl Braid for FakeNode {
         configure_balancer ConfigureBalancerRequest ConfigureBalancerResponse;
         move_shards MoveShardsRequest MoveShardsResponse;
         describe_keyed_state DescribeKeyedStateRequest DescribeKeyedStateResponse;
+        read_mirror ReadMirrorRequest MirrorResponse;
+        write_mirror WriteMirrorRequest MirrorResponse;
+        switch_mirror SwitchMirrorRequest MirrorResponse;
         move_keyed_state MoveKeyedStateRequest MoveKeyedStateResponse;
         safe_to_stop SafeToStopRequest SafeToStopResponse;
         stop_node StopNodeRequest StopNodeResponse;

@@ -273,6 +273,14 @@ bugs! {
     HeldClaimAll "held-claim-all" Apply
         "records that waited for a split or merge claim the hash keys of those that did not, whose places are forgotten",
         "a call for two shards that are merged before the second one has its records, and an answer that is lost";
+    MirrorTakesWrites "mirror-takes-writes" Apply "a mirror, or a fenced source, takes a producer's records",
+        "a producer that writes to a site while it is read-only";
+    MirrorStampsItsTime "mirror-stamps-its-time" Apply "a mirrored record arrives when it is copied, and so gets another sequence number",
+        "a mirror with a record";
+    ForcedPromotionKeepsShards "forced-promotion-keeps-shards" Apply "a forced promotion continues the mirrored shards",
+        "a forced promotion of a mirror that lags, and a record after it";
+    SwitchBeforeDrain "switch-before-drain" Apply "a planned promotion does not wait for the fenced source's last records",
+        "a planned promotion while a producer writes";
     OnlyProducerIgnored "only-producer-ignored" Apply "a stream that takes one producer's records takes everybody's",
         "a stream with an only producer, and somebody else who writes to it";
     OnlyProducerBeforeLog "only-producer-before-log" Apply

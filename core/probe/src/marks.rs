@@ -168,6 +168,12 @@ marks! {
     MemberFenced "apply.member_fenced" Reachable "a member sends a heartbeat after a newer one has taken its name";
     ProducerFenced "apply.producer_fenced" Reachable "a run of a producer writes after a newer one has begun";
     OnlyProducerKept "apply.only_producer_kept" Reachable "somebody writes to a stream that takes another producer's records";
+    SliceMirrored "apply.slice_mirrored" Reachable "a mirror appends a slice of its source";
+    MirrorSkipped "apply.mirror_skipped" Reachable "a mirror's shard continues after records that its source has trimmed";
+    MirrorResharded "apply.mirror_resharded" Reachable "a mirror follows a split or merge";
+    SourceFenced "apply.source_fenced" Reachable "a stream that took writes becomes a mirror";
+    PromotionForced "apply.promotion_forced" Reachable "a mirror is promoted without its source";
+    MirrorPromoted "apply.mirror_promoted" Reachable "a mirror begins to take writes";
     NumbersMerged "apply.numbers_merged" Sometimes "a shard takes over a producer's numbers for several hash ranges";
     ProducersFull "apply.producers_full" Reachable "a new producer finds its group full";
     ProducersStaged "apply.producers_staged" Reachable "a group keeps a piece of producers for a shard that it is about to open";

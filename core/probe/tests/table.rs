@@ -9,8 +9,17 @@ use std::path::Path;
 use braid_probe::{Bug, Layer, Mark};
 
 /// The crates that may have marks and planted bugs.
-const CRATES: &[&str] =
-    &["core/stream", "core/log", "core/raft", "core/transport", "node", "admin/backup", "admin/health", "client"];
+const CRATES: &[&str] = &[
+    "core/stream",
+    "core/log",
+    "core/raft",
+    "core/transport",
+    "node",
+    "admin/backup",
+    "admin/health",
+    "client",
+    "pipeline/mirror",
+];
 
 /// Fewest bugs in each layer: a checker that finds one may miss its neighbour.
 const LEAST: &[(Layer, usize)] =

@@ -10,6 +10,7 @@
 //!         flag 4, with flag 2: a bookmark of 32 bytes precedes the producer's name
 //!         flag 8: compressed. In the records' place:            | their length u32 | one or more zstd frames
 //!         flag 16, without flag 8: too short to compress alone. It may travel compressed with others (`transit.rs`).
+//!         flag 32, with flag 1: mirrored. After `next`:         | the records' arrival time at their source u64
 //! record  flags u8 | 0 u8 | key bytes u16 | data bytes u32 | explicit hash u128, if flag 1
 //!         | metadata bytes u16 and metadata (`metadata.rs`), if flag 4 | key | data
 //!         flag 2: a sealed record. Its data are all of it, sealed, and it has neither key nor hash here.
@@ -55,6 +56,7 @@ const SLICE_FLAG_NUMBERED: u8 = 2;
 const SLICE_FLAG_BOOKMARK: u8 = 4;
 const SLICE_FLAG_COMPRESSED: u8 = 8;
 const SLICE_FLAG_SHORT: u8 = 16;
+const SLICE_FLAG_MIRRORED: u8 = 32;
 const SLICE_FLAGS_COMPRESSION: u8 = SLICE_FLAG_COMPRESSED | SLICE_FLAG_SHORT;
 /// The leader compresses no shorter slice alone. Four JSON logs shrink to 0.4 of their size so, and to 0.15 in transit with others.
 /// A higher bound would save more traffic, and take more disk space.
@@ -63,12 +65,14 @@ const PLAIN_LENGTH_BYTES: usize = 4;
 /// No zstd frame with content is shorter.
 const FRAME_BYTES_MIN: usize = 9;
 const NEXT_BYTES: usize = 8;
+const ARRIVAL_BYTES: usize = 8;
 /// Without the producer's name.
 const NUMBERED_BYTES: usize = 3 * 8 + 2 * HASH_BYTES + 4;
 
 const _: () = assert!(BATCH_HEADER == 1 + 1 + 1 + 1 + 4 + 8);
 const _: () = assert!(SLICE_HEADER == 4 + 4 + 4 + 4 + 1 + 1 + 2);
-const _: () = assert!(NEXT_BYTES + NUMBERED_BYTES + Bookmark::BYTES + STREAM_NAME_CHARS_MAX <= u8::MAX as usize);
+const _: () =
+    assert!(NEXT_BYTES + ARRIVAL_BYTES + NUMBERED_BYTES + Bookmark::BYTES + STREAM_NAME_CHARS_MAX <= u8::MAX as usize);
 
 /// The terms on which a slice is appended: all of its records, or none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -77,14 +81,26 @@ pub struct Terms {
     pub next: Option<Offset>,
     /// No number of these may be stored yet.
     pub numbered: Option<Numbered>,
+    /// Only for a [mirror](crate::mirror), and with `next`: when the records arrived at its source.
+    pub arrival_ms: Option<u64>,
 }
 
 impl Terms {
+    /// Whether a log entry with these terms could be decoded again. Check those that were not made on this node.
+    pub fn are_valid(&self) -> bool {
+        let (flags, extension) = self.encode();
+        Terms::decode(flags, &extension).as_ref() == Some(self)
+    }
+
     fn encode(&self) -> (u8, Vec<u8>) {
         let (mut flags, mut out) = (0, Vec::new());
         if let Some(next) = self.next {
             flags |= SLICE_FLAG_NEXT;
             out.put_u64_le(next.0);
+        }
+        if let Some(arrival_ms) = self.arrival_ms {
+            flags |= SLICE_FLAG_MIRRORED;
+            out.put_u64_le(arrival_ms);
         }
         if let Some(it) = &self.numbered {
             flags |= SLICE_FLAG_NUMBERED;
@@ -106,6 +122,12 @@ impl Terms {
         if flags & SLICE_FLAG_NEXT != 0 {
             let (next, rest) = bytes.split_first_chunk()?;
             (terms.next, bytes) = (Some(Offset(u64::from_le_bytes(*next))), rest);
+        }
+        if flags & SLICE_FLAG_MIRRORED != 0 {
+            terms.next?;
+            let (arrival_ms, rest) = bytes.split_first_chunk()?;
+            terms.arrival_ms = Some(u64::from_le_bytes(*arrival_ms));
+            bytes = rest;
         }
         if flags & SLICE_FLAG_NUMBERED != 0 {
             let (fixed, rest) = bytes.split_at_checked(NUMBERED_BYTES)?;
@@ -423,6 +445,12 @@ impl Slice {
         Ok(Records::new(compression::decompress(&region, plain_bytes as usize)?, self.count, Some(region)))
     }
 
+    /// Its terms in `payload`, if it has any.
+    pub fn terms(&self, payload: &[u8]) -> Option<Terms> {
+        let extension = &payload[self.pos as usize + SLICE_HEADER..self.start()];
+        (self.term_flags() != 0).then(|| Terms::decode(self.flags, extension).expect("checked when decoded"))
+    }
+
     fn term_flags(&self) -> u8 {
         self.flags & !SLICE_FLAGS_COMPRESSION
     }
@@ -482,6 +510,11 @@ impl BatchView {
         self.has_terms && self.slices().any(|slice| slice.flags & SLICE_FLAG_BOOKMARK != 0)
     }
 
+    /// Whether any slice is a mirror's.
+    pub fn has_mirrored_slices(&self) -> bool {
+        self.has_terms && self.slices().any(|slice| slice.flags & SLICE_FLAG_MIRRORED != 0)
+    }
+
     /// Whether any slice is compressed, or may be in transit.
     pub fn uses_compression(&self) -> bool {
         self.slices().any(|slice| slice.flags & SLICE_FLAGS_COMPRESSION != 0)
@@ -511,8 +544,7 @@ impl BatchView {
 
     /// The terms of one of these slices, if it has any.
     pub fn terms(&self, slice: &Slice) -> Option<Terms> {
-        let extension = &self.payload[slice.pos as usize + SLICE_HEADER..slice.start()];
-        (slice.term_flags() != 0).then(|| Terms::decode(slice.flags, extension).expect("checked when decoded"))
+        slice.terms(&self.payload)
     }
 
     /// The slice whose header starts at byte `pos` of a log entry's payload. Validates only that slice and the batch
@@ -572,7 +604,7 @@ fn slice_at(payload: &[u8], at: usize) -> Result<Slice, BatchError> {
     };
     let bookmark = if flags & SLICE_FLAG_NUMBERED == 0 { 0 } else { SLICE_FLAG_BOOKMARK };
     let term_flags = flags & !SLICE_FLAGS_COMPRESSION;
-    let known = term_flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | bookmark) == 0
+    let known = term_flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | SLICE_FLAG_MIRRORED | bookmark) == 0
         && flags & SLICE_FLAGS_COMPRESSION != SLICE_FLAGS_COMPRESSION;
     if !known || (term_flags == 0) != terms.is_empty() || term_flags != 0 && Terms::decode(flags, terms).is_none() {
         return Err(BatchError::UnknownFlags { at: at + 16 });

@@ -22,6 +22,7 @@ mod forgetting;
 mod golden_tests;
 mod homes;
 mod members;
+mod mirrors;
 mod missing_keys;
 mod move_steps;
 mod moving;
@@ -69,6 +70,7 @@ use homes::Homes;
 pub use homes::{HomeChange, Migration};
 use members::Members;
 pub use members::{Addresses, Cluster, Node, Settings, TokenKey};
+pub use mirrors::{ChangeMirror, FollowedSettings, Mirror, MirrorChange, MirrorError, MirroredShard, MirroredStep};
 pub use missing_keys::MissingClusterKey;
 pub use moving::Standing;
 use packing::Packing;
@@ -133,6 +135,7 @@ pub struct Catalog {
     homes: Homes,
     storage: Storage,
     documents: Documents,
+    mirrors: mirrors::Mirrors,
 }
 
 /// The state that all commands use.
@@ -210,6 +213,7 @@ pub enum CatalogReply {
     TopologyChanged,
     ProcedureAdvanced,
     StorageChanged,
+    MirrorChanged,
 }
 
 impl Catalog {
@@ -290,6 +294,7 @@ impl Catalog {
             CatalogCommand::AdvanceProcedure(step) => self.advance_procedure(step)?,
             CatalogCommand::ChangeStorage(change) => self.change_storage(change)?,
             CatalogCommand::ChangeDocument(change) => self.change_document(change)?,
+            CatalogCommand::ChangeMirror(change) => self.change_mirror(change)?,
         };
         self.head.revision += 1;
         note(&reply);
@@ -333,6 +338,7 @@ fn note(reply: &CatalogReply) {
         | CatalogReply::PackingSet
         | CatalogReply::TopologyChanged
         | CatalogReply::ProcedureAdvanced
+        | CatalogReply::MirrorChanged
         | CatalogReply::StorageChanged => {}
     }
 }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
 use crate::catalog::{
-    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, ProcedureStep, Quota, ResourceChange,
-    RoleDefinition, SafeguardChange, Settings, ShardMetric, Standing, StorageChange, StorageQuotaChange, StreamMode,
-    TokenKey, TopologyChange, UserId,
+    Addresses, ChangeDocument, ChangeMirror, ChangeResource, ClusterKeyName, HomeChange, ProcedureStep, Quota,
+    ResourceChange, RoleDefinition, SafeguardChange, Settings, ShardMetric, Standing, StorageChange,
+    StorageQuotaChange, StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -67,6 +67,7 @@ const TAG_CHANGE_DOCUMENT: u8 = 54;
 const TAG_CHANGE_SAFEGUARDS: u8 = 55;
 const TAG_ADVANCE_PROCEDURE: u8 = 56;
 const TAG_CHANGE_STORAGE_QUOTA: u8 = 57;
+const TAG_CHANGE_MIRROR: u8 = 58;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -111,6 +112,7 @@ pub enum CatalogCommand {
     AdvanceProcedure(ProcedureStep),
     ChangeStorage(StorageChange),
     ChangeDocument(ChangeDocument),
+    ChangeMirror(ChangeMirror),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -532,6 +534,7 @@ impl CatalogCommand {
             CatalogCommand::AdvanceProcedure(_) => Level::OPERATIONS,
             CatalogCommand::ChangeStorage(change) => change.level(),
             CatalogCommand::ChangeDocument(_) => Level::DOCUMENTS,
+            CatalogCommand::ChangeMirror(_) => Level::MIRRORS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
                 | ResourceChange::Update(_)
@@ -557,6 +560,7 @@ impl CatalogCommand {
             CatalogCommand::SealStream(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeResource(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeDocument(change) => change.at_ms = at_ms,
+            CatalogCommand::ChangeMirror(change) => change.at_ms = at_ms,
             CatalogCommand::ChangeStorage(StorageChange::CreateStream { create, .. }) => create.create.at_ms = at_ms,
             CatalogCommand::ChangeStorage(
                 StorageChange::UpdateStream { .. }
@@ -651,6 +655,7 @@ impl CatalogCommand {
             CatalogCommand::AdvanceProcedure(step) => versioned::encode(&[VERSION, TAG_ADVANCE_PROCEDURE], step),
             CatalogCommand::ChangeStorage(change) => versioned::encode(&[VERSION, TAG_CHANGE_STORAGE], change),
             CatalogCommand::ChangeDocument(change) => versioned::encode(&[VERSION, TAG_CHANGE_DOCUMENT], change),
+            CatalogCommand::ChangeMirror(change) => versioned::encode(&[VERSION, TAG_CHANGE_MIRROR], change),
         })
     }
 
@@ -701,6 +706,7 @@ impl CatalogCommand {
             TAG_ADVANCE_PROCEDURE => CatalogCommand::AdvanceProcedure(versioned::decode_body(body)?),
             TAG_CHANGE_DOCUMENT => CatalogCommand::ChangeDocument(versioned::decode_body(body)?),
             TAG_CHANGE_STORAGE => CatalogCommand::ChangeStorage(versioned::decode_body(body)?),
+            TAG_CHANGE_MIRROR => CatalogCommand::ChangeMirror(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

@@ -17,6 +17,7 @@ use crate::ids::{Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::limits::Limits;
 use crate::migration::MigrationCommand;
+use crate::mirror::MirrorCommand;
 use crate::name::ProducerName;
 use crate::producer::{Epoch, Inherited};
 use crate::shard::ShardSpec;
@@ -48,6 +49,7 @@ const TAG_EXTENTS: u8 = 17;
 const TAG_MIGRATION: u8 = 18;
 const TAG_DEVICE_STORE: u8 = 19;
 const TAG_TIER: u8 = 20;
+const TAG_MIRROR: u8 = 21;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupCommand {
@@ -66,6 +68,7 @@ pub enum GroupCommand {
     Migration(MigrationCommand),
     DeviceStore(StoreWrite),
     Tier(TierCommand),
+    Mirror(MirrorCommand),
 }
 
 /// Opens shards in this group: all of them or none. Idempotent.
@@ -162,6 +165,8 @@ impl GroupCommand {
             GroupCommand::Extents(command) => command.level(),
             GroupCommand::Migration(_) | GroupCommand::DeviceStore(_) => Level::SLOTS,
             GroupCommand::Tier(command) => command.level(),
+            GroupCommand::Mirror(_) => Level::MIRRORS,
+            GroupCommand::Append(batch) if batch.has_mirrored_slices() => Level::MIRRORS,
             GroupCommand::Append(batch) if batch.uses_compression() => Level::ZONES,
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
             GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
@@ -217,6 +222,7 @@ impl GroupCommand {
             GroupCommand::Migration(command) => versioned::encode(&[VERSION, TAG_MIGRATION], command),
             GroupCommand::DeviceStore(write) => versioned::encode(&[VERSION, TAG_DEVICE_STORE], write),
             GroupCommand::Tier(command) => versioned::encode(&[VERSION, TAG_TIER], command),
+            GroupCommand::Mirror(command) => versioned::encode(&[VERSION, TAG_MIRROR], command),
         };
         Bytes::from(encoded)
     }
@@ -260,6 +266,7 @@ impl GroupCommand {
             TAG_MIGRATION => GroupCommand::Migration(versioned::decode_body(body)?),
             TAG_DEVICE_STORE => GroupCommand::DeviceStore(versioned::decode_body(body)?),
             TAG_TIER => GroupCommand::Tier(versioned::decode_body(body)?),
+            TAG_MIRROR => GroupCommand::Mirror(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

@@ -166,6 +166,8 @@ pub enum Change {
     Join(Join),
     /// Stores a shard's position and metadata, if the member holds its lease.
     Commit(Commit),
+    /// Takes these places from the group of the same name at a mirror's source, unless a member here holds a shard.
+    Follow { start: Start, places: BTreeMap<u32, Place> },
 }
 
 impl Change {
@@ -175,6 +177,7 @@ impl Change {
         let is_start_offset = |progress: &Progress| matches!(progress.place, Place::From(_));
         match self {
             Change::Report { progress, .. } if progress.iter().any(is_start_offset) => Level::TENANTS,
+            Change::Follow { .. } => Level::MIRRORS,
             Change::IssueIncarnation { .. } | Change::Join(_) | Change::Commit(_) => Level::FENCING,
             Change::Idle { .. } | Change::Expire { .. } | Change::GoOn { .. } => Level::ONLY_PRODUCERS,
             Change::Delete
@@ -258,6 +261,12 @@ impl ConsumerGroups {
             }
             Change::Commit(commit) => return self.commits.apply(*stream, name, group, commit),
             Change::IssueIncarnation { .. } => {}
+            Change::Follow { .. } if group.holders().next().is_some() => {}
+            Change::Follow { start, places } => {
+                group.follow(*start, places);
+                self.commits.remove_shards(*stream, name, &Vec::from_iter(places.keys().copied()));
+                self.idle.set(*stream, name, 0);
+            }
             Change::Join(join) => return self.incarnations.join(*stream, name, group, join),
             Change::Delete => self.delete(*stream, name),
             Change::Reset { start } => {
@@ -388,6 +397,17 @@ impl ConsumerGroup {
         }
         self.leases.insert(shard, Lease { epoch: known.0 + 1, holder: None, place: Place::After(after) });
         Ok(())
+    }
+
+    /// A place may go back: the group was reset at the source.
+    fn follow(&mut self, start: Start, places: &BTreeMap<u32, Place>) {
+        self.start = start;
+        for (&shard, &place) in places {
+            if !matches!(place, Place::After(number) if number.shard_index != shard) {
+                let epoch = self.leases.get(&shard).map_or(1, |lease| lease.epoch);
+                self.leases.insert(shard, Lease { epoch, holder: None, place });
+            }
+        }
     }
 
     /// The members that hold shards, dead or alive.

@@ -21,6 +21,7 @@ mod head;
 mod horizon;
 mod inheritance;
 mod manifests;
+mod mirroring;
 mod opening;
 mod producers;
 mod refused;
@@ -58,6 +59,7 @@ use crate::ids::{GroupId, Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::migration::{Migrated, MigrationRefused};
 use crate::name::ProducerName;
+use crate::producer::pieces::{PieceStart, ProducerPiece, piece_entries};
 use crate::producer::{Area, Epoch, Inherited, OnlyProducers, ProducerRefused, Progress};
 use crate::shard::Shard;
 use crate::tables::{TableError, Tables, Written};
@@ -108,6 +110,8 @@ pub enum Applied {
     /// The command's slot has migrated. Nothing has changed.
     SlotElsewhere,
     Tier(Result<TierChanged, TierRefused>),
+    /// The shards whose first readable offset changed, with the new offset.
+    Mirror(Result<Vec<ShardTrim>, Refused>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -252,6 +256,12 @@ impl Group {
         self.shard(shard).map(|shard| self.producers.legacy(self.level(), shard)).unwrap_or_default()
     }
 
+    /// A piece of the stream's producers, with their numbers for the open shards of this group.
+    pub fn producers_of_open_shards(&self, stream: StreamId, from: Option<&PieceStart>) -> ProducerPiece {
+        let keys = self.shards_of(stream).filter(|shard| shard.is_open()).map(|shard| shard.range).collect();
+        self.producers.export(stream, &keys, from, piece_entries())
+    }
+
     /// Whether this run of a producer may write to a stream's shards in this group.
     pub fn may_write(&self, stream: StreamId, producer: &ProducerName, epoch: Epoch) -> Result<(), ProducerRefused> {
         self.producers.may_write(self.level(), stream, producer, epoch, self.head.last_time_ms)
@@ -321,6 +331,7 @@ impl Group {
             GroupCommand::Migration(command) => Applied::Migration(self.migrate(log_index, command)),
             GroupCommand::DeviceStore(write) => Applied::DeviceStore(self.device_store.apply(log_index, write)),
             GroupCommand::Tier(command) => Applied::Tier(self.change_tier(log_index, command)),
+            GroupCommand::Mirror(command) => Applied::Mirror(self.apply_mirror(command)),
             GroupCommand::SetLevel(it) => {
                 self.raise_level(it.level);
                 Applied::LevelSet

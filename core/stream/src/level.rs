@@ -49,6 +49,7 @@
 //! | 20 | alerts; signed webhooks; calendar windows; upserts by version; dashboards with units, thresholds and sizes |
 //! | 21 | compressed slices, by default in new streams; records with metadata; streams that distribute records evenly |
 //! | 21 | a request for warm throughput splits shards, and autoscaling keeps them |
+//! | 22 | mirrors; slices with their own arrival time; deliveries to another cluster; sources that read Kinesis |
 
 use std::fmt;
 
@@ -103,8 +104,10 @@ impl Level {
     pub const ALERTS: Level = Level(20);
     /// See the table above.
     pub const ZONES: Level = Level(21);
+    /// See the table above.
+    pub const MIRRORS: Level = Level(22);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::ZONES;
+    pub const NEWEST: Level = Level::MIRRORS;
 }
 
 impl Default for Level {

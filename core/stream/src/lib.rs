@@ -34,6 +34,7 @@ mod maps;
 pub mod md5_lanes;
 pub mod metadata;
 pub mod migration;
+pub mod mirror;
 pub mod moves;
 pub mod name;
 pub mod outage;

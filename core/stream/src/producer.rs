@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{Offset, ShardId, StreamId};
+use crate::mirror;
 use crate::name::ProducerName;
 use crate::record::Record;
 use crate::sequence::SequenceNumber;
@@ -55,7 +56,7 @@ impl Bookmark {
 }
 
 /// What a slice of a batch says about its records, if their producer numbers them.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Numbered {
     pub producer: ProducerName,
     pub epoch: Epoch,
@@ -266,6 +267,11 @@ impl OnlyProducers {
         self.0.get(&stream)
     }
 
+    /// Whether the stream takes only its source's records.
+    pub fn is_mirror(&self, stream: StreamId) -> bool {
+        self.get(stream).is_some_and(mirror::is_marker)
+    }
+
     /// The streams that have one.
     pub fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.0.keys().copied()
@@ -281,6 +287,8 @@ impl OnlyProducers {
     /// Whether the stream takes records from this producer; `None`: from somebody who doesn't say which one it is.
     pub fn admit(&self, stream: StreamId, producer: Option<&ProducerName>) -> Result<(), ProducerRefused> {
         match self.get(stream) {
+            Some(only) if mirror::is_marker(only) && !planted(Bug::MirrorTakesWrites) => Err(ProducerRefused::Mirror),
+            Some(only) if mirror::is_marker(only) => Ok(()),
             Some(only) if producer != Some(only) && !planted(Bug::OnlyProducerIgnored) => {
                 reachable!(Mark::OnlyProducerKept);
                 Err(ProducerRefused::NotTheOnly { only: only.clone() })
@@ -338,6 +346,9 @@ pub enum ProducerRefused {
          silent for the stream's retention, and at least 24 hours"
     )]
     ShareUsed { entries: usize, share: usize, most: usize },
+    /// From level 22 on.
+    #[error("the stream is a read-only mirror: write to the other site, or promote this one (`braid mirror promote`)")]
+    Mirror,
 }
 
 #[cfg(test)]

@@ -400,6 +400,7 @@ impl From<Refused> for Error {
             Refused::Moved { from, .. } => Error::new(Reason::WrongRange, text).of_group(from).retry(ELECTION_RETRY),
             Refused::NotNext { last, .. } => Error::new(Reason::NotLast(Some(last)), text),
             Refused::Producer(refused) => refused.into(),
+            Refused::Mirror(_) => Error::new(Reason::NotPossible, text),
         }
     }
 }
@@ -410,7 +411,7 @@ impl From<ProducerRefused> for Error {
         match refused {
             ProducerRefused::Fenced { .. } => Error::new(Reason::ProducerFenced, text),
             ProducerRefused::Forgotten { .. } => Error::new(Reason::ProducerForgotten, text),
-            ProducerRefused::NotTheOnly { .. } => Error::new(Reason::NotTheProducer, text),
+            ProducerRefused::NotTheOnly { .. } | ProducerRefused::Mirror => Error::new(Reason::NotTheProducer, text),
             ProducerRefused::TooMany { .. } | ProducerRefused::ShareUsed { .. } => {
                 Error::new(Reason::LimitExceeded, text)
             }
@@ -502,6 +503,7 @@ impl From<CatalogError> for Error {
             CatalogError::Node(_)
             | CatalogError::Level(_)
             | CatalogError::Topology(_)
+            | CatalogError::Mirror(_)
             | CatalogError::Replication(_) => Error::new(Reason::NotPossible, text),
             CatalogError::Init(_) | CatalogError::Group(_) => Error::new(Reason::Internal, text),
         }
@@ -542,6 +544,7 @@ fn of_stream(error: StreamError, text: String) -> Error {
     let refused = |reason| Error::new(reason, text.clone());
     match error {
         StreamError::Exists { .. } => refused(Reason::StreamExists),
+        StreamError::Mirror { .. } => refused(Reason::NotPossible),
         StreamError::NoSuchName { .. } | StreamError::NoSuchStream { .. } => refused(Reason::StreamNotFound),
         StreamError::Status { status, .. } => refused(Reason::StreamNotActive(status)).retry(ELECTION_RETRY),
         StreamError::Protected { .. } => refused(Reason::DeletionProtected),
@@ -588,7 +591,10 @@ fn of_shard_count(error: &ShardCountError, text: String) -> Error {
 fn of_attribute(error: &AttributeError) -> Reason {
     match error {
         AttributeError::TooMany { .. } => Reason::LimitExceeded,
-        AttributeError::TooLong { .. } | AttributeError::Encrypted | AttributeError::NotOnDemand => Reason::Invalid,
+        AttributeError::TooLong { .. }
+        | AttributeError::Encrypted
+        | AttributeError::NotOnDemand
+        | AttributeError::ReservedProducer => Reason::Invalid,
         AttributeError::NoSuchConsumer { .. } => Reason::ConsumerNotFound,
         AttributeError::ConsumerExists { .. } => Reason::ConsumerExists,
         AttributeError::NoPolicy => Reason::PolicyNotFound,

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use braid_stream::balance::{GroupLoad, Step};
 use braid_stream::command::{SetSettings, ShardTrim};
 use braid_stream::extent::{HandOver, SealExtents};
-use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
+use braid_stream::ids::{GroupId, NodeId, Offset, ShardId, StreamId};
+use braid_stream::mirror::MirrorCommand;
+use braid_stream::mirror::calls::{MirroredSlice, Reply};
+use braid_stream::producer::pieces::PieceStart;
 use braid_stream::throttle::Tokens;
 use braid_stream::tier::ObjectId;
 use serde::{Deserialize, Serialize};
@@ -35,6 +38,8 @@ pub enum ExtentCall {
     HasLeftBucket,
     /// A check of the bucket or a backup has not found this object.
     Suspect(ObjectId),
+    /// The group's part of a call about a mirror or its source. From feature level 22 on.
+    Mirror(StreamId, MirrorPart),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,6 +54,17 @@ pub enum ExtentReply {
     SealedWithoutProducers(Transit),
     /// As `Load`, with its `long_chains`. From feature level 16 on.
     LoadWithLongChains(GroupLoad, BTreeMap<ShardId, usize>),
+    Mirror(Reply),
+}
+
+/// What one group does for a call about a mirror or its source. The order of the variants is the format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum MirrorPart {
+    Ends,
+    Slices { from: Vec<(u32, Offset)>, bytes_max: u64 },
+    Producers(Option<PieceStart>),
+    Append { slices: Vec<(u32, MirroredSlice)>, needs_key: bool },
+    Change(MirrorCommand),
 }
 
 /// Shards on their way: their replicated state, and what only their leader knew.

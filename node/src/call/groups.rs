@@ -94,6 +94,11 @@ pub enum GroupCall {
     DescribeWithMetadata,
     /// From level 7 on.
     Commit(Commit),
+    /// Creates the group if it is missing, and gives it the places that it has at a mirror's source. From level 22 on.
+    Follow {
+        start: Start,
+        places: BTreeMap<u32, Place>,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

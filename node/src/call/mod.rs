@@ -24,7 +24,7 @@ use braid_env::time::Instant;
 pub use contents::{Reader, ReaderAt, ReaderLag, ReaderPlace, ShardContents, StreamContents};
 pub use copies::{BackupStatus, CatalogCopy, LogCopy, LogRequest};
 pub use error::{Certainty, Error, Reason, status_name};
-pub use extents::{BalancerView, ExtentCall, ExtentReply, Transit};
+pub use extents::{BalancerView, ExtentCall, ExtentReply, MirrorPart, Transit};
 pub use fetch::{Fetch, Fetched, Tip, Tips, Watch};
 pub use groups::{Described, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Metadata};
 pub use health::{Check, FailedCheck};

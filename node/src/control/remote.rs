@@ -163,6 +163,7 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
         | GroupCommand::Trim(_)
         | GroupCommand::SetLevel(_)
         | GroupCommand::Tables(_)
+        | GroupCommand::Mirror(_)
         | GroupCommand::Extents(ExtentCommand::Seal(_) | ExtentCommand::Open(_) | ExtentCommand::Trim { .. })
         | GroupCommand::Extents(ExtentCommand::DiscardStaged)
         | GroupCommand::ConsumerGroup(_) => {

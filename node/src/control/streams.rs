@@ -204,7 +204,7 @@ impl CatalogLeader {
         producers: &[Inherited],
     ) -> Result<(), StepError> {
         // It doesn't change while shards are opened.
-        let only_producer = self.catalog.state(|c| c.only_producer(stream).cloned());
+        let only_producer = self.catalog.state(|c| c.admitted_producer(stream));
         let open = |(group, shards): (&GroupId, &Vec<ShardSpec>)| {
             let (at_ms, shards, producers) = (self.clock.now_ms(), shards.clone(), producers.to_vec());
             let only_producer = only_producer.clone();

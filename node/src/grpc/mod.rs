@@ -18,6 +18,7 @@ mod groups;
 mod gzip;
 mod identity;
 mod keyed;
+mod mirrors;
 mod records;
 mod requests;
 mod resources;
@@ -212,6 +213,9 @@ calls! {
     upgrade_cluster(UpgradeClusterRequest) -> v1::UpgradeClusterResponse = cluster::upgrade;
     join_cluster(JoinClusterRequest) -> v1::JoinClusterResponse = cluster::join;
     transfer_leader(TransferLeaderRequest) -> v1::TransferLeaderResponse = cluster::transfer_leader;
+    read_mirror(ReadMirrorRequest) -> v1::MirrorResponse = mirrors::read;
+    write_mirror(WriteMirrorRequest) -> v1::MirrorResponse = mirrors::write;
+    switch_mirror(SwitchMirrorRequest) -> v1::MirrorResponse = mirrors::switch;
     read_catalog(ReadCatalogRequest) -> v1::ReadCatalogResponse = cluster::read_catalog;
     read_log(ReadLogRequest) -> v1::ReadLogResponse = cluster::read_log;
     record_backup(RecordBackupRequest) -> v1::RecordBackupResponse = cluster::record_backup;

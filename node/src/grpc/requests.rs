@@ -134,10 +134,13 @@ on_a_stream! {
     ListShardsRequest()
     MergeShardsRequest(shard_to_merge adjacent_shard_to_merge)
     OpenProducerRequest(producer)
+    ReadMirrorRequest()
     SetDeletionProtectionRequest(enabled)
     SplitShardRequest(shard_to_split new_starting_hash_key)
+    SwitchMirrorRequest()
     UpdateShardCountRequest(target_shard_count)
     WatchShardsRequest()
+    WriteMirrorRequest()
 }
 
 on_the_cluster! {

@@ -4,6 +4,7 @@
 //! exactly the offsets that it is asked for, or fails.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use braid_stream::Level;
 use braid_stream::extent::SealedExtent;
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::iterator::Position;
+use braid_stream::mirror::calls::MirroredSlice;
 use braid_stream::slice::EncodedRecords;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use serde::{Deserialize, Serialize};
@@ -43,6 +45,14 @@ pub enum FormerRequest {
     },
     /// Like `Locate`, but for evicted records perhaps some seconds too early, or not at all. From feature level 12 on.
     Estimate(Vec<(ShardId, Position)>),
+    /// Like `Read`, for [whole slices](Budget::whole_slices). From feature level 22 on.
+    ReadSlices {
+        shard: ShardId,
+        from: Offset,
+        end: Offset,
+        bytes: u64,
+        time: Duration,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,6 +62,7 @@ pub enum FormerReply {
     Read(Vec<(u64, Vec<u8>)>),
     /// The records up to this offset are lost, and that is accepted. From feature level 17 on.
     GivenUp(Offset),
+    Slices(Vec<MirroredSlice>),
 }
 
 /// A slice's first offset and arrival time.
@@ -145,16 +156,29 @@ impl GroupReader {
         sealed: SealedExtent,
         gathered: &mut Gathered<'_>,
     ) -> Result<(), ReadError> {
-        let request = FormerRequest::Read {
-            shard: extent.shard.id,
-            from: gathered.next,
-            end: sealed.end,
-            records: gathered.missing(),
-            bytes: gathered.budget.bytes.saturating_sub(gathered.records.cost()),
-            time: gathered.until - Instant::now(),
+        let shard = extent.shard.id;
+        let from = gathered.next;
+        let bytes = gathered.budget.bytes.saturating_sub(gathered.records.cost());
+        let time = gathered.until - Instant::now();
+        let request = if gathered.budget.whole_slices {
+            FormerRequest::ReadSlices { shard, from, end: sealed.end, bytes, time }
+        } else {
+            FormerRequest::Read { shard, from, end: sealed.end, records: gathered.missing(), bytes, time }
         };
         let runs = match (self.ask_former)(sealed.group, request).await? {
             FormerReply::Read(runs) if !runs.is_empty() => runs,
+            FormerReply::Slices(slices) if !slices.is_empty() => {
+                for MirroredSlice { arrival_ms, numbered, plain_bytes, records, .. } in slices {
+                    let records = EncodedRecords::parse_received(records, plain_bytes);
+                    gathered.take_whole(
+                        extent,
+                        arrival_ms,
+                        records.map_err(|_| unreadable(sealed.group))?,
+                        numbered,
+                    )?;
+                }
+                return Ok(());
+            }
             FormerReply::GivenUp(end) if gathered.next < end && end <= sealed.end => {
                 gathered.skip_to(end);
                 return Ok(());
@@ -185,14 +209,28 @@ impl GroupReader {
             FormerRequest::Estimate(ref positions) => Ok(FormerReply::Located(self.estimate_here(positions).await)),
             FormerRequest::Read { shard, from, end, records, bytes, time } => {
                 let budget = Budget { time, ..Budget::of(records, bytes.min(PAGE_BYTES), memory) };
-                let extent = || self.stored_extent(shard, from, end);
-                let chunk = self.read_with(extent, from, budget, &mut Lookahead::default()).await?;
-                if let Some(gap) = chunk.gap {
-                    return Ok(FormerReply::GivenUp(gap.end));
-                }
-                Ok(FormerReply::Read(chunk.records.runs().iter().map(|run| (run.arrival_ms, run.encode())).collect()))
+                self.read_stored(shard, from..end, budget).await
+            }
+            FormerRequest::ReadSlices { shard, from, end, bytes, time } => {
+                let budget = Budget { time, ..Budget::whole_slices(bytes.min(PAGE_BYTES), memory) };
+                self.read_stored(shard, from..end, budget).await
             }
         }
+    }
+
+    async fn read_stored(
+        &self,
+        shard: ShardId,
+        offsets: Range<Offset>,
+        budget: Budget<'_>,
+    ) -> Result<FormerReply, ReadError> {
+        let extent = || self.stored_extent(shard, offsets.start, offsets.end);
+        let chunk = self.read_with(extent, offsets.start, budget, &mut Lookahead::default()).await?;
+        Ok(match chunk.gap {
+            Some(gap) => FormerReply::GivenUp(gap.end),
+            None if budget.whole_slices => FormerReply::Slices(chunk.records.to_slices()),
+            None => FormerReply::Read(chunk.records.runs().iter().map(|run| (run.arrival_ms, run.encode())).collect()),
+        })
     }
 
     /// The shard as if it ended at `end`. Fails if retention has passed `from`: the home then knows where to continue.

@@ -9,7 +9,9 @@ use braid_log::Entry;
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::batch::{BatchError, BatchView, Records, Slice};
 use braid_stream::ids::Offset;
+use braid_stream::producer::Numbered;
 use braid_stream::record::{Record, Stored};
+use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 
 use super::{Budget, Extent, FETCH_BYTES, ReadError, StoredRecord, StoredRecords, cost, lookahead};
@@ -158,6 +160,11 @@ impl Gathered<'_> {
         let skip = u32::try_from(self.next.0 - slice.first.0).expect("within the slice");
         let mut records = found.read(payload).map_err(of_batch)?;
         records.skip_records(skip).map_err(of_batch)?;
+        if self.budget.whole_slices {
+            // The numbers describe all of a slice's records.
+            let numbered = if skip == 0 { found.terms(payload).and_then(|terms| terms.numbered) } else { None };
+            return self.take_whole(extent, slice.time_ms, decrypted(slice, records, open)?, numbered);
+        }
         self.take_encoded(extent, slice, &mut records, bytes_max);
         for record in records {
             let record = match record.map_err(of_batch)? {
@@ -188,6 +195,26 @@ impl Gathered<'_> {
         Ok(())
     }
 
+    /// Adds all of a slice's records, or none. Then the page is full.
+    pub fn take_whole(
+        &mut self,
+        extent: &Extent,
+        time_ms: u64,
+        records: EncodedRecords,
+        numbered: Option<Numbered>,
+    ) -> Result<(), ReadError> {
+        let total = self.records.cost() + cost(records.count() as usize, records.bytes().len() as u64);
+        let is_first = self.records.is_empty();
+        if self.full || (!is_first && total > self.budget.bytes) || !self.held.grow_to(total) {
+            self.full = true;
+            return if is_first { Err(ReadError::NoRoom) } else { Ok(()) };
+        }
+        let first = extent.shard.sequence_number(self.next, time_ms);
+        self.next = self.next.advance(records.count().into());
+        self.records.push_slice(first, time_ms, records, numbered);
+        Ok(())
+    }
+
     /// Adds the leading records in their stored encoding. Stops at a record that is encrypted, corrupt or over the budget, and adds
     /// nothing if the node lacks the memory. The caller handles the rest one by one.
     fn take_encoded(&mut self, extent: &Extent, slice: &IndexEntry, records: &mut Records, bytes_max: u64) {
@@ -205,6 +232,27 @@ impl Gathered<'_> {
             self.records.push_encoded(first, slice.time_ms, encoded);
         }
     }
+}
+
+/// All remaining records of a slice. Only an encrypted one is copied.
+fn decrypted(
+    slice: &IndexEntry,
+    records: Records,
+    open: impl Fn(&Bytes) -> Result<Record, SealError>,
+) -> Result<EncodedRecords, ReadError> {
+    if let Some(encoded) = records.clone().take_encoded(|_| true)
+        && encoded.count() == records.left()
+    {
+        return Ok(encoded);
+    }
+    let mut bytes = Vec::new();
+    for record in records {
+        match record.map_err(|error| damaged(slice, &error))? {
+            Stored::Clear(record) => record.view().encode(&mut bytes),
+            Stored::Sealed(sealed) => open(&sealed)?.view().encode(&mut bytes),
+        }
+    }
+    EncodedRecords::parse(bytes.into()).map_err(|error| damaged(slice, &error))
 }
 
 fn damaged(slice: &IndexEntry, why: &dyn fmt::Display) -> ReadError {

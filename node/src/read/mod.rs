@@ -205,6 +205,8 @@ pub struct Budget<'a> {
     overshoot: u64,
     time: Duration,
     memory: &'a Part,
+    /// Whether the read ends only where a slice does, and keeps the slices' numbers.
+    whole_slices: bool,
 }
 
 impl Budget<'_> {
@@ -212,7 +214,12 @@ impl Budget<'_> {
     /// fewer of them if there is no room for more.
     pub fn of(records: usize, bytes: u64, memory: &Part) -> Budget<'_> {
         let (records, bytes) = (records.clamp(1, GET_RECORDS_MAX), bytes.clamp(1, GET_BYTES_MAX));
-        Budget { records, bytes, overshoot: 0, time: ENOUGH, memory }
+        Budget { records, bytes, overshoot: 0, time: ENOUGH, memory, whole_slices: false }
+    }
+
+    /// For a mirror: each run of the result is one slice. The first one may exceed `bytes`.
+    pub fn whole_slices(bytes: u64, memory: &Part) -> Budget<'_> {
+        Budget { records: u32::MAX as usize, whole_slices: true, ..Budget::of(1, bytes, memory) }
     }
 
     /// Allows this many bytes more for the rest of slices that came from the disk. The next read would fetch and check them again.

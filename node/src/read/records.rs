@@ -3,6 +3,8 @@
 //! Invariant: the records are consecutive.
 
 use braid_stream::metadata::MetadataRef;
+use braid_stream::mirror::calls::MirroredSlice;
+use braid_stream::producer::Numbered;
 use braid_stream::record::Record;
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::slice::{EncodedRecords, RecordView};
@@ -43,6 +45,8 @@ pub struct Run {
     /// When the leader received them, in milliseconds since the Unix epoch.
     pub arrival_ms: u64,
     content: Content,
+    /// Only in a read of whole slices.
+    numbered: Option<Box<Numbered>>,
 }
 
 /// What a client can read in the stored encoding. Those before version 0.3.0 can read neither.
@@ -136,12 +140,39 @@ impl StoredRecords {
 
     pub(super) fn push(&mut self, StoredRecord { sequence_number, arrival_ms, record }: StoredRecord) {
         (self.count, self.size) = (self.count + 1, self.size + record.size());
-        self.runs.push(Run { first: sequence_number, arrival_ms, content: Content::Single(record) });
+        self.runs.push(Run { first: sequence_number, arrival_ms, content: Content::Single(record), numbered: None });
     }
 
     pub(crate) fn push_encoded(&mut self, first: SequenceNumber, arrival_ms: u64, records: EncodedRecords) {
         (self.count, self.size) = (self.count + records.count() as usize, self.size + records.size());
-        self.runs.push(Run { first, arrival_ms, content: Content::Encoded(records) });
+        self.runs.push(Run { first, arrival_ms, content: Content::Encoded(records), numbered: None });
+    }
+
+    pub(super) fn push_slice(
+        &mut self,
+        first: SequenceNumber,
+        arrival_ms: u64,
+        records: EncodedRecords,
+        numbered: Option<Numbered>,
+    ) {
+        self.push_encoded(first, arrival_ms, records);
+        self.runs.last_mut().expect("it was just pushed").numbered = numbered.map(Box::new);
+    }
+
+    /// The result of a read of whole slices. Compressed ones stay so.
+    pub fn to_slices(&self) -> Vec<MirroredSlice> {
+        let to_slice = |run: &Run| {
+            let Content::Encoded(records) = &run.content else { unreachable!("a whole slice is encoded") };
+            MirroredSlice {
+                first: run.first.offset,
+                count: records.count(),
+                arrival_ms: run.arrival_ms,
+                numbered: run.numbered.as_deref().cloned(),
+                plain_bytes: records.compressed().map_or(0, |_| records.bytes().len() as u32),
+                records: records.compressed().unwrap_or(records.bytes()).clone(),
+            }
+        };
+        self.runs.iter().map(to_slice).collect()
     }
 }
 

@@ -22,6 +22,7 @@ mod groups;
 mod harms;
 mod homes;
 mod managed_groups;
+mod mirrors;
 mod page;
 mod peers;
 mod read;
@@ -71,6 +72,7 @@ use group_loads::GroupLoads;
 use group_readers::GroupReaders;
 use groups::ConsumerGroups;
 use homes::Homes;
+use mirrors::Mirrors;
 use read::Reads;
 use resources::Resources;
 use shares::Shares;
@@ -107,6 +109,7 @@ pub struct Parts {
     pub devices: Devices,
     pub documents: Documents,
     pub resources: Resources,
+    pub mirrors: Mirrors,
     pub admin: Admin,
     pub certificates: CertificatesInUse,
 
@@ -177,6 +180,7 @@ impl Service {
         let documents = Documents::new(cluster.clone(), access.clone(), memory.clone());
         let resources = Resources::new(cluster.clone(), homes.clone(), access.clone(), audit.clone(), streams.clone(), consumer_groups.clone(), sealing, memory.clone());
 
+        let mirrors = Mirrors::new(cluster.clone(), access.clone(), streams.clone(), writes.clone(), readers.clone(), consumer_groups.clone(), tables.clone(), memory.clone());
         let audit_writer = AuditWriter::new(cluster.clone(), audit.clone(), writes.clone(), streams.clone());
         let healer = Arc::new(Healer::new(config, cluster.clone(), status.clone()));
         let balancer = Balancer::new(cluster.clone(), loads.clone(), healer.clone());
@@ -192,7 +196,7 @@ impl Service {
         Service(Arc::new(Parts {
             cluster, memory, status, access, audit, writes, reads, streams, stats, consumer_groups, tables, devices, documents,
             resources, admin, audit_writer, balancer, healer, migrator, prober, retention, scaler, shard_mover, tiering, homes, loads, readers,
-            certificates, key_rotation, storage_meter,
+            certificates, key_rotation, storage_meter, mirrors,
         }))
     }
 

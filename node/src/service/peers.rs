@@ -37,6 +37,7 @@ impl Service {
             ExtentCall::ShortOfSpace => Ok(self.tiering.note_short_of_space(id)),
             ExtentCall::SetLosses(request) => self.tiering.set_losses(group, request).await,
             ExtentCall::Suspect(object) => self.tiering.suspect(id, object).await,
+            ExtentCall::Mirror(stream, part) => self.mirrors.serve_part(group, stream, &part).await,
             ExtentCall::HasLeftBucket => self.tiering.has_left_bucket(group),
         }
     }

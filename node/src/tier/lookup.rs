@@ -213,14 +213,20 @@ impl ColdShard {
     }
 
     async fn find_time(&self, ms: u64) -> Result<Found, ObjectError> {
-        let (object, follows_loss) = self.first_object_since(ms).await?;
-        let Some(object) = object else { return Ok(Found { block: None, follows_loss }) };
-        let index = self.index(object).await?;
-        let found = match self.block_in(object, &index, Position::Time(ms)) {
-            Some(block) => Found { block: Some(block), follows_loss },
-            None => self.find_offset(index.ends.of(self.shard.index)).await?,
-        };
-        Ok(Found { follows_loss: follows_loss || found.follows_loss, ..found })
+        let (object, mut follows_loss) = self.first_object_since(ms).await?;
+        let Some(mut object) = object else { return Ok(Found { block: None, follows_loss }) };
+        let mut index = self.index(object).await?;
+        // In a mirror, a shard that lags has earlier records in the following objects, too. Otherwise the first of them has the block.
+        loop {
+            if let Some(block) = self.block_in(object, &index, Position::Time(ms)) {
+                return Ok(Found { block: Some(block), follows_loss });
+            }
+            let found = self.find_offset(index.ends.of(self.shard.index)).await?;
+            follows_loss |= found.follows_loss;
+            let Some(block) = found.block else { return Ok(Found { block: None, follows_loss }) };
+            object = block.object;
+            index = block.index;
+        }
     }
 
     /// The first object with a record that arrived at `ms` or later, and that is not wholly given up. Also whether an earlier

@@ -15,8 +15,8 @@ use crate::postgres::identifier;
 use crate::prefix::Prefix;
 use crate::schema::check_name;
 use crate::{
-    Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Rotation, Spec, SpecError,
-    Transform, Upsert, Uses, limits, secret,
+    Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, RemoteStream, Rotation, Spec,
+    SpecError, Transform, Upsert, Uses, limits, secret,
 };
 
 /// From the specification of Standard Webhooks.
@@ -46,6 +46,10 @@ impl Spec for Delivery {
             Destination::Postgres(postgres) => postgres.check(is_copy, &mut uses)?,
             Destination::OpenSearch(search) => search.check(&mut uses)?,
             Destination::Http(http) => http.check(&mut uses)?,
+            Destination::RemoteStream(remote) => {
+                remote.check(&mut uses)?;
+                self.interval_ms.get_or_insert(limits::REMOTE_INTERVAL_MS_DEFAULT);
+            }
         }
         self.check_partitioning(prefix.as_ref())?;
         self.complete_upsert()?;
@@ -98,6 +102,8 @@ impl Spec for Delivery {
             unchanged("version_column", &new.version_column, &old.version_column)?;
             unchanged("delete_older", new.delete_older, old.delete_older)?;
         }
+        // The other stream holds the numbers that make a repetition harmless.
+        unchanged("url", self.remote_stream().map(|to| &to.stream), old.remote_stream().map(|to| &to.stream))?;
         unchanged("copy", self.copied_source(), old.copied_source())?;
         let is_next = self.pass().checked_sub(old.pass()) == Some(1);
         require("reset", self.reset == old.reset || is_next, "its pass must grow by one")?;
@@ -129,7 +135,15 @@ impl Delivery {
         self.copy.as_ref().map(|copy| copy.source.as_str())
     }
 
+    /// Its destination, if that is another cluster's stream.
+    pub fn remote_stream(&self) -> Option<&RemoteStream> {
+        if let Some(Destination::RemoteStream(remote)) = &self.destination { Some(remote) } else { None }
+    }
+
     pub(crate) fn level(&self) -> Level {
+        if self.remote_stream().is_some() {
+            return Level::MIRRORS;
+        }
         let is_signed = matches!(&self.destination, Some(Destination::Http(http)) if http.signed);
         let has_version_column = self.upsert.as_ref().is_some_and(|upsert| !upsert.version_column.is_empty());
         if is_signed || has_version_column {

@@ -1,6 +1,6 @@
 //! A delivery's destination as one URL.
 
-use crate::{Delivery, Destination, Files, Http, OpenSearch, Postgres, SpecError};
+use crate::{Delivery, Destination, Files, Http, OpenSearch, Postgres, RemoteStream, SpecError};
 
 impl Delivery {
     /// Changes the destination's address, and keeps its other settings.
@@ -13,6 +13,10 @@ impl Delivery {
                 (old.url, old.index) = (new.url, new.index)
             }
             (Some(Destination::Http(old)), Destination::Http(new)) => old.url = new.url,
+            (Some(Destination::RemoteStream(old)), Destination::RemoteStream(new)) => {
+                old.cluster.get_or_insert_default().endpoints = new.cluster.unwrap_or_default().endpoints;
+                old.stream = new.stream;
+            }
             _ => {
                 return Err(SpecError::new("url", "the type of destination can't be changed: create another delivery"));
             }
@@ -34,8 +38,10 @@ fn parse(text: &str) -> Result<Destination, SpecError> {
             let url = format!("{}://{server}", scheme.trim_start_matches("opensearch+"));
             Destination::OpenSearch(OpenSearch { url, index: index.to_owned(), ..Default::default() })
         }
+        ("braid+http", rest) => Destination::RemoteStream(RemoteStream::parse("http", rest)?),
+        ("braid+https", rest) => Destination::RemoteStream(RemoteStream::parse("https", rest)?),
         _ => {
-            let schemes = "file://, s3://, postgres://, opensearch+http(s):// or http(s)://";
+            let schemes = "file://, s3://, postgres://, braid+http(s)://, opensearch+http(s):// or http(s)://";
             return Err(SpecError::new("url", format!("must begin with {schemes}")));
         }
     })

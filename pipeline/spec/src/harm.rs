@@ -61,6 +61,7 @@ pub fn of_resource(catalog: &Catalog, key: &ResourceKey, spec: &[u8]) -> Vec<Har
     }
     if key.kind == Source::KIND
         && let Ok(source) = Source::from_bytes(spec)
+        && !source.reads_kinesis()
     {
         return of_source(catalog, &key.name.to_string(), &source);
     }

@@ -115,3 +115,18 @@ pub(crate) const ALERT: IamNames = IamNames {
     untag: "braid:UntagAlert",
     list_tags: "braid:ListTagsForAlert",
 };
+
+pub(crate) const MIRROR: IamNames = IamNames {
+    service: "braid",
+    resource_type: "mirror",
+    create: "braid:CreateMirror",
+    update: "braid:UpdateMirror",
+    describe: "braid:DescribeMirror",
+    list: "braid:ListMirrors",
+    delete: "braid:DeleteMirror",
+    pause: "braid:PauseMirror",
+    resume: "braid:ResumeMirror",
+    tag: "braid:TagMirror",
+    untag: "braid:UntagMirror",
+    list_tags: "braid:ListTagsForMirror",
+};

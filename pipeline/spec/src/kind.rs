@@ -12,7 +12,7 @@ use url::{Position, Url};
 
 use crate::iam::{self, IamNames};
 use crate::limits::{FUNCTION_NAME_CHARS_MAX, URL_BYTES_MAX};
-use crate::{Alert, Delivery, Query, Reset, Source, Trigger};
+use crate::{Alert, Delivery, Mirror, Query, Reset, Source, Trigger};
 
 /// To add a kind, implement [`Spec`] and list it here. Its actions need rows in the node's table of operations.
 pub const KINDS: &[Kind] = &[
@@ -23,6 +23,7 @@ pub const KINDS: &[Kind] = &[
     Kind { name: "channel", ..Kind::new::<Delivery>(iam::CHANNEL) },
     Kind::new::<Source>(iam::SOURCE),
     Kind::new::<Alert>(iam::ALERT),
+    Kind::new::<Mirror>(iam::MIRROR),
 ];
 
 /// Why a spec is refused.
@@ -131,15 +132,16 @@ impl Kind {
         match self.name {
             Query::KIND => Query::decode(spec).unwrap_or_default().level(),
             Alert::KIND => Level::ALERTS,
+            Mirror::KIND => Level::MIRRORS,
             Source::KIND => Source::decode(spec).unwrap_or_default().level(),
             Trigger::KIND => Trigger::decode(spec).unwrap_or_default().level(),
             _ => Delivery::decode(spec).unwrap_or_default().level(),
         }
     }
 
-    /// Whether it has a consumer group on its stream. A source only writes there.
+    /// Whether it has a consumer group on its stream. A source only writes there, and a mirror reads another cluster.
     pub fn reads_stream(&self) -> bool {
-        self.name != Source::KIND
+        ![Source::KIND, Mirror::KIND].contains(&self.name)
     }
 
     /// The last reset of a complete spec.

@@ -1,4 +1,4 @@
-//! The specs of deliveries, triggers, queries, alerts and sources: their defaults, limits and checks, and the formats that workers store.
+//! The specs of deliveries, triggers, queries, alerts, sources and mirrors: their defaults, limits and checks, and the formats that workers store.
 //!
 //! Nodes, workers and the CLI share this crate, so they agree on what a spec means. It does no I/O. Specs gain fields,
 //! so end a struct literal with `..Default::default()`.
@@ -18,14 +18,17 @@ pub mod harm;
 mod iam;
 mod iceberg;
 mod kind;
+mod kinesis;
 pub mod limits;
 mod location;
 pub mod metadata;
+mod mirror;
 pub mod pattern;
 mod postgres;
 pub mod prefix;
 mod progress;
 mod query;
+mod remote;
 pub mod schema;
 pub mod secret;
 mod source;
@@ -48,14 +51,16 @@ pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
     Alert, AlertProgress, Column, Compression, Counts, DatabaseCopy, Decision, DeclaredSchema, Delivery, Difference,
-    Files, Format, Http, Iceberg, JoinedStream, KeyRenaming, Loaded, OpenSearch, PendingBatch, PendingStep, Postgres,
-    Progress, Query, QueryProgress, QueryShard, RecordMark, ReferenceMark, Reset, Resolutions, Rotation, Session,
-    Source, SourceProgress, SourceTable, TableShape, TrackedTable, Tracking, Transform, Trigger, Upsert, Verification,
+    Files, Format, Http, Iceberg, JoinedStream, KeyRenaming, KinesisProgress, KinesisShard, Loaded, Mirror,
+    MirrorProgress, OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Promotion, Query, QueryProgress,
+    QueryShard, RecordMark, ReferenceMark, RemoteCluster, RemoteStream, Reset, Resolutions, Rotation, Session, Source,
+    SourceProgress, SourceTable, TableShape, TrackedTable, Tracking, Transform, Trigger, Upsert, Verification,
     VerifyRequest, Window,
 };
 pub use iam::IamNames;
 pub use iceberg::PartitionField;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
+pub use kinesis::{KINESIS_GAP, KinesisStream};
 pub use location::Location;
 pub use prost::Message;
 pub use query::Joins;

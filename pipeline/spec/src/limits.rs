@@ -89,3 +89,20 @@ pub const TRACKED_TABLES_MAX: usize = 500;
 pub const EXCLUSIONS_MAX: usize = 500;
 /// PostgreSQL's default for `max_wal_size`, so a slot that holds more makes the WAL grow.
 pub const WARN_WAL_BYTES_DEFAULT: u64 = 1 << 30;
+
+/// The addresses of another cluster.
+pub const ENDPOINTS_MAX: usize = 16;
+/// The PEM of another cluster's CA: two certificates during a rotation, with room to spare.
+pub const CA_BYTES_MAX: usize = 16 << 10;
+/// The value of the header `braid-origin`, which each record carries.
+pub const ORIGIN_BYTES_MAX: usize = 128;
+/// A lower limit would make a single small record wait for seconds.
+pub const BANDWIDTH_BYTES_PER_S_MIN: u64 = 1 << 10;
+/// The readers of a stream expect its records soon.
+pub const REMOTE_INTERVAL_MS_DEFAULT: u64 = 250;
+/// The streams of one mirror. A promotion lists them all in the spec.
+pub const MIRROR_STREAMS_MAX: usize = 500;
+/// The KCL applications of one mirror. Each is scanned every second.
+pub const KCL_APPLICATIONS_MAX: usize = 100;
+/// The listed shards of a Kinesis stream. Their positions fit into a resource's shared state.
+pub const KINESIS_SHARDS_MAX: usize = 1_000;

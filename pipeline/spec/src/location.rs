@@ -53,7 +53,10 @@ fn of_delivery(spec: &[u8]) -> Result<Vec<Location>, SpecError> {
     let delivery = Delivery::decode(spec).map_err(|error| SpecError::new("spec", error))?;
     let destination = match delivery.destination {
         Some(Destination::Files(files)) => Some(files),
-        Some(Destination::Postgres(_) | Destination::OpenSearch(_) | Destination::Http(_)) | None => None,
+        Some(
+            Destination::Postgres(_) | Destination::OpenSearch(_) | Destination::Http(_) | Destination::RemoteStream(_),
+        )
+        | None => None,
     };
     let outputs = [destination, delivery.backup, delivery.error_files].into_iter().flatten();
     outputs.map(|files: Files| Location::parse(&files.url, files.prefix())).collect()

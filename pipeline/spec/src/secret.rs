@@ -11,3 +11,6 @@ pub const OAUTH_CLIENT_ID: &str = "oauth_client_id";
 pub const OAUTH_CLIENT_SECRET: &str = "oauth_client_secret";
 /// The key with which requests are signed by Standard Webhooks: `whsec_` and Base64.
 pub const SIGNING_SECRET: &str = "signing_secret";
+/// An access key of another cluster, or of Kinesis.
+pub const REMOTE_ACCESS_KEY_ID: &str = "remote_access_key_id";
+pub const REMOTE_SECRET_ACCESS_KEY: &str = "remote_secret_access_key";

@@ -29,6 +29,9 @@ impl Spec for Source {
     const KIND: &'static str = "source";
 
     fn complete(&mut self, _now_ms: u64) -> Result<Uses, SpecError> {
+        if self.reads_kinesis() {
+            return self.complete_kinesis();
+        }
         let (stream, url) = (stream_name("stream", &self.stream)?, postgres::url(&self.url)?);
         self.complete_tables()?;
         identifier("publication", &self.publication)?;
@@ -52,6 +55,7 @@ impl Spec for Source {
 
     fn check_update(&self, old: &Source) -> Result<(), SpecError> {
         unchanged("stream", &self.stream, &old.stream)?;
+        self.keeps_kinesis_stream(old)?;
         unchanged("publication", &self.publication, &old.publication)?;
         require("tracking", self.tracking.is_some() || old.tracking.is_none(), "can't be turned off")?;
         require("drop_slot", self.drop_slot || !old.drop_slot, "can't be taken back")
@@ -97,6 +101,9 @@ impl Source {
     }
 
     pub(crate) fn level(&self) -> Level {
+        if self.reads_kinesis() {
+            return Level::MIRRORS;
+        }
         if self.tracking.is_some() || !self.reloaded_tables.is_empty() { Level::COPIES } else { Level::SOURCES }
     }
 

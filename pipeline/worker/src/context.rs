@@ -1,7 +1,9 @@
 //! What all resources of a worker share. A sink or a transform reaches it through its resource's context.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use braid_mirror::TransferMemory;
 use braid_pipeline::Iceberg;
 pub use braid_runner::context::SharedState;
 use braid_runner::context::{Capacity, Platform, Secrets};
@@ -25,6 +27,8 @@ pub struct Worker {
     pub functions: Functions,
     pub peers: Peers,
     pub pools: Pools,
+    /// For mirrors, and for sources that read Kinesis.
+    pub transfers: Arc<TransferMemory>,
     capacity: Capacity,
     window_bytes: AtomicU64,
 }
@@ -44,6 +48,7 @@ impl Worker {
             functions,
             peers: Peers::default(),
             pools: Pools::default(),
+            transfers: Arc::new(TransferMemory::new(config.memory_bytes / 2)),
             capacity,
             window_bytes: 0.into(),
             config,

@@ -21,7 +21,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Egress {
     rules: Vec<Rule>,
     /// The text of `ca_file` from which `tls` was made.
-    ca_pem: Option<String>,
+    pub ca_pem: Option<String>,
     /// Trusts the system's CAs and those of `ca_file`.
     pub tls: ClientConfig,
     /// For URLs that [`Egress::allow`] has returned. Each request sets its own timeout.

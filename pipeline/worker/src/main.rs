@@ -14,6 +14,7 @@ mod context;
 mod egress;
 mod functions;
 mod peers;
+mod remote;
 mod runner;
 mod service;
 mod sinks;

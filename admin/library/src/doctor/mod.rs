@@ -8,6 +8,7 @@ mod backups;
 mod balancer;
 mod budgets;
 mod devices;
+mod mirrors;
 mod resources;
 mod sources;
 mod unexamined;

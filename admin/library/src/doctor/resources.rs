@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use braid_client::{Client, Resource};
 use braid_health::words::capital;
-use braid_pipeline::{Alert, Blocker, Delivery, KINDS, Query, Source, Spec};
+use braid_pipeline::{Alert, Blocker, Delivery, KINDS, Mirror, Query, Source, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Finding, Step, Urgency, unexamined};
 use crate::Error;
+use crate::mirrors::kinesis_progress;
 use crate::resources::{Positions, State, delivery_spec, failures, lag, remedies};
 use crate::text::{age_text, counted, escaped};
 
@@ -50,6 +51,9 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
         .await
         .unwrap_or_else(|_| (Vec::new(), Some(unexamined::finding(SUBJECT, "the request timed out"))));
     let deadline = Instant::now() + FETCH_TIMEOUT;
+    let (mirrors, resources): (Vec<_>, Vec<_>) = resources
+        .into_iter()
+        .partition(|resource| resource.kind == Mirror::KIND || kinesis_progress(resource).is_some());
     let (sources, resources): (Vec<_>, Vec<_>) =
         resources.into_iter().partition(|resource| resource.kind == Source::KIND);
     // Collected, because a stream that holds this closure could not be sent between threads.
@@ -57,6 +61,9 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     let mut findings = diagnose(&cases.buffered(FETCHED_AT_ONCE).collect::<Vec<_>>().await);
     for source in &sources {
         findings.extend(super::sources::examine(client, source, deadline).await);
+    }
+    for mirror in &mirrors {
+        findings.extend(super::mirrors::examine(client, mirror, deadline).await);
     }
     findings.extend(unlisted);
     findings

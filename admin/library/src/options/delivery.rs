@@ -21,7 +21,7 @@ pub struct DeliveryOptions {
         long,
         value_name = "URL",
         help = "The destination: file:///DIR, s3://BUCKET/PATH, postgres://USER@HOST/DATABASE, \
-                opensearch+https://HOST/INDEX or https://HOST/PATH"
+                braid+https://HOST:PORT/STREAM, opensearch+https://HOST/INDEX or https://HOST/PATH"
     )]
     pub to: Option<String>,
     /// Write a shard's batch when its first record has waited this long [default: 10s; 1s for a database copy in PostgreSQL]
@@ -121,6 +121,7 @@ impl DeliveryOptions {
         ("s3-region", |spec| for_buckets(spec, |files| files.region.clear())),
         ("s3-key", |spec| buckets(spec).iter().any(Option::is_some)),
         ("password", |spec| postgres(spec).is_some() || search(spec).is_some()),
+        ("remote-key", |spec| spec.remote_stream().is_some()),
         ("token", |spec| http(spec).is_some() || iceberg(spec).is_some()),
         ("signing-secret", |spec| http(spec).is_some_and(|http| std::mem::take(&mut http.signed))),
         ("table-schema", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.schema))),
@@ -142,6 +143,9 @@ impl DeliveryOptions {
     pub const FLAGS: &'static [(&'static str, &'static str)] = &[
         ("url", "to"),
         ("index", "to (the index)"),
+        ("endpoints", "to"),
+        ("ca", "remote-ca"),
+        ("bytes_per_s", "bandwidth"),
         ("interval_ms", "every"),
         ("retry_ms", "retry-for"),
         ("keep_snapshots_ms", "keep-snapshots"),

@@ -1,10 +1,10 @@
 //! `--to`, and the flags of destinations that are servers.
 
-use braid_pipeline::{Delivery, Destination, Files, Http, Iceberg, OpenSearch, Postgres, Rotation};
+use braid_pipeline::{Delivery, Destination, Files, Http, Iceberg, OpenSearch, Postgres, RemoteStream, Rotation};
 
 use super::files::one_of;
 use super::{OptionsError, refuse, set};
-use crate::units::{parse_ms, parse_tag};
+use crate::units::{parse_bytes, parse_ms, parse_tag};
 
 const ROTATIONS: [(&str, Rotation); 5] = [
     ("none", Rotation::None),
@@ -16,6 +16,12 @@ const ROTATIONS: [(&str, Rotation); 5] = [
 
 #[derive(clap::Args)]
 pub struct ServerFlags {
+    /// Names this site in each record's header braid-origin [default: the delivery's uid]
+    #[arg(long, value_name = "NAME", help_heading = "Another cluster")]
+    origin: Option<String>,
+    /// The most that each worker sends per second, before compression; 0 for no limit [default: 0]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Another cluster")]
+    bandwidth: Option<u64>,
     /// How long a replaced snapshot stays readable [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms, help_heading = "Iceberg")]
     keep_snapshots: Option<u64>,
@@ -88,6 +94,13 @@ impl ServerFlags {
         } else {
             refuse(&[("rotation", self.rotation.is_some()), ("user", self.user.is_some())], "OpenSearch destinations")?;
         }
+        if let Some(remote) = remote_stream(spec) {
+            set(&mut remote.origin, &self.origin);
+            set(&mut remote.bytes_per_s, &self.bandwidth);
+        } else {
+            let given = [("origin", self.origin.is_some()), ("bandwidth", self.bandwidth.is_some())];
+            refuse(&given, "braid+https:// destinations")?;
+        }
         if let Some(http) = http(spec) {
             http.gzip |= self.gzip;
             http.attributes.extend(self.attribute.iter().cloned());
@@ -130,4 +143,8 @@ pub fn buckets(spec: &mut Delivery) -> [Option<&mut Files>; 3] {
     let destination = if let Some(Destination::Files(files)) = &mut spec.destination { Some(files) } else { None };
     let outputs = [destination, spec.backup.as_mut(), spec.error_files.as_mut()];
     outputs.map(|output| output.filter(|files| files.url.starts_with("s3://")))
+}
+
+pub fn remote_stream(spec: &mut Delivery) -> Option<&mut RemoteStream> {
+    if let Some(Destination::RemoteStream(remote)) = &mut spec.destination { Some(remote) } else { None }
 }

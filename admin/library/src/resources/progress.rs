@@ -2,12 +2,13 @@
 
 use braid_client::{Client, ConsumerGroupShard, Offset, Reader, Reason, Resource, SequenceNumber, ShardId};
 use braid_pipeline::{
-    Alert, AlertProgress, Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Source,
-    SourceProgress, SourceState, Spec,
+    Alert, AlertProgress, Counts, Message, MirrorProgress, Progress, Query, QueryProgress, QueryShard, RecordMark,
+    Source, SourceProgress, SourceState, Spec,
 };
 
 use crate::Error;
 use crate::consumers::{Lag, lags};
+use crate::mirrors::kinesis_progress;
 
 /// A resource's consumer group on one stream. Empty if the group doesn't exist yet.
 #[derive(Default)]
@@ -21,11 +22,17 @@ pub struct Positions {
     pub source: Option<SourceProgress>,
     /// The rest of an alert's checkpoint, beside `query`.
     pub alert: Option<AlertProgress>,
+    /// The report of a mirror's worker.
+    pub mirror: Option<MirrorProgress>,
     shards: Vec<ConsumerGroupShard>,
 }
 
 impl Positions {
     pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Error> {
+        if let Some(progress) = kinesis_progress(resource) {
+            let runner = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
+            return Ok(Positions { totals: Counts { delivered: progress.records, ..Counts::default() }, ..runner });
+        }
         if resource.kind == Source::KIND {
             let runner = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
             let state = SourceState::decode(&resource.state).unwrap_or_default();
@@ -71,14 +78,17 @@ impl Positions {
         let Some(group) = group else { return Ok(Positions::default()) };
         let (mut totals, mut query, mut source) = (Counts::default(), None, None);
         let mut alert = None;
+        let mut mirror: Option<MirrorProgress> = None;
         for shard in &group.shards {
             let progress = Progress::decode(&shard.metadata[..])
                 .map_err(|error| Error::Failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
             totals = totals + progress.counts.unwrap_or_default();
             alert = progress.alert.or(alert);
+            mirror = progress.mirror.or(mirror);
             (query, source) = (progress.query.or(query), progress.source.or(source));
         }
-        Ok(Positions { members: group.members, totals, query, source, alert, shards: group.shards })
+        totals.delivered += mirror.as_ref().map_or(0, |mirror| mirror.records);
+        Ok(Positions { members: group.members, totals, query, source, alert, mirror, shards: group.shards })
     }
 
     pub(super) fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {

@@ -62,6 +62,7 @@ impl Reset {
             Some(Destination::OpenSearch(_)) => {
                 "Documents that the index has stay as they are; missing ones are added."
             }
+            Some(Destination::RemoteStream(_)) => "The other cluster's stream gets them again.",
             Some(Destination::Http(_)) => "The endpoint gets them again, with new request ids.",
             _ => "Rows that the destination still has will be there twice.",
         }

@@ -4,6 +4,8 @@
 
 mod location;
 mod revived;
+mod scratch;
+mod stream;
 
 pub use location::{Location, UploadArgs, shell_word};
 
@@ -70,6 +72,7 @@ pub enum Command {
         /// The backup's name [default: the newest one]
         name: Option<String>,
     },
+    RestoreStream(stream::Args),
 }
 
 /// Make a new cluster from a backup: run this for each of its nodes, then start them
@@ -136,6 +139,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             }
             fail_if_records_are_lost(&name, &created.lost)
         }
+        Command::RestoreStream(args) => stream::run(args, endpoints, format).await,
         Command::List { location } => list(&location.open()?, format).await,
         Command::Verify { location, name } => {
             let store = location.open()?;

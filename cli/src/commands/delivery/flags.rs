@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use braid_admin::options::destination::http;
+use braid_admin::options::destination::{http, remote_stream};
 use braid_admin::options::{DeliveryOptions, Reset};
 use braid_client::Client;
 use braid_pipeline::Delivery;
 
 use crate::commands::resource::edit::{Settings, with_default_user};
+use crate::commands::resource::remote::RemoteFlags;
 use crate::commands::resource::secrets::{SigningSecret, Source};
 use crate::commands::resource::{copy, snapshot};
 use crate::commands::worker;
@@ -20,6 +21,8 @@ pub struct Flags {
     options: DeliveryOptions,
     #[command(flatten)]
     secrets: SecretFlags,
+    #[command(flatten, next_help_heading = "Another cluster")]
+    remote: RemoteFlags,
 }
 
 #[derive(clap::Args)]
@@ -61,6 +64,7 @@ impl Settings for Flags {
 
     fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
         self.options.apply(spec)?;
+        self.remote.apply(remote_stream(spec).map(|stream| stream.cluster.get_or_insert_default()))?;
         if let Some(http) = http(spec) {
             http.signed |= self.secrets.signing_secret.is_given();
         }
@@ -85,6 +89,7 @@ impl Settings for Flags {
             Source { stem: "password", file: &flags.password_file, variable: &flags.password_env },
             Source { stem: "token", file: &flags.token_file, variable: &flags.token_env },
             flags.signing_secret.source(),
+            self.remote.key.source(),
             Source { stem: "oauth", file: &flags.oauth_file, variable: &flags.oauth_env },
         ]
     }

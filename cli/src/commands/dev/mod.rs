@@ -15,6 +15,8 @@ mod settings;
 mod throwaway;
 mod worker;
 
+pub use throwaway::remove_directory;
+
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};

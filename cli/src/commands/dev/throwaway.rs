@@ -59,11 +59,11 @@ pub async fn run(args: Args, given: &Endpoints, format: Format) -> Result<(), Fa
         worker.stop(false).await;
     }
     node.shutdown().await;
-    outcome.and(remove(directory.path()).await)
+    outcome.and(remove_directory(directory.path()).await)
 }
 
 /// The record index may still write files while the node's last tasks end.
-async fn remove(directory: &Path) -> Result<(), Failure> {
+pub async fn remove_directory(directory: &Path) -> Result<(), Failure> {
     let deadline = Instant::now() + REMOVED_WITHIN;
     while let Err(error) = std::fs::remove_dir_all(directory)
         && directory.exists()

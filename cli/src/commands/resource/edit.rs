@@ -129,12 +129,7 @@ pub async fn update<S: Settings + clap::Args>(
 }
 
 impl Admin {
-    pub(super) async fn replace(
-        &self,
-        old: &Resource,
-        spec: &impl Spec,
-        secrets: Secrets,
-    ) -> Result<Resource, Failure> {
+    pub async fn replace(&self, old: &Resource, spec: &impl Spec, secrets: Secrets) -> Result<Resource, Failure> {
         let update = ResourceUpdate::new(old.version, spec.encode_to_vec()).secrets(secrets).refuse_harm(true);
         Ok(self.resources.update(&old.name, update).await?)
     }

@@ -4,10 +4,11 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use braid_admin::json::Pipeline;
+use braid_admin::mirrors::kinesis_progress;
 use braid_admin::resources::{Positions, State, failures};
 use braid_admin::text::counted;
 use braid_client::{Reason, Resource};
-use braid_pipeline::{Alert, Query, Source, Spec};
+use braid_pipeline::{Alert, Mirror, Query, Source, Spec};
 use serde_json::json;
 
 use super::{Admin, Change, POLL, slot, uses};
@@ -27,7 +28,7 @@ const OWN_STREAMS: &str = "the streams that it owns";
 
 impl Admin {
     /// Prints what was `done` and the state that followed. The change is stored, so no state is a failure.
-    pub(super) async fn conclude(&self, mut resource: Resource, done: &str, no_wait: bool) -> Result<(), Failure> {
+    pub async fn conclude(&self, mut resource: Resource, done: &str, no_wait: bool) -> Result<(), Failure> {
         let state = self.settle(&mut resource, no_wait).await;
         match self.format {
             Format::Json => Ok(print_json(&json!(Pipeline::new(&resource, &state)))?),
@@ -109,8 +110,10 @@ impl Admin {
 
     pub(super) async fn delete(&self, name: &str, yes: bool, keep_slot: bool) -> Result<(), Failure> {
         let kind = self.kind;
-        if keep_slot && kind != Source::KIND {
-            return Err(Failure::usage("--keep-slot applies only to sources"));
+        let reads_kinesis = self.fetch(name).await.is_ok_and(|resource| kinesis_progress(&resource).is_some());
+        let has_slot = kind == Source::KIND && !reads_kinesis;
+        if keep_slot && !has_slot {
+            return Err(Failure::usage("--keep-slot applies only to sources that read PostgreSQL"));
         }
         let losses = match self.fetch(name).await {
             Err(failure) if failure.reason == Some(Reason::PermissionDenied) => vec![OWN_STREAMS.into()],
@@ -124,7 +127,7 @@ impl Admin {
         }
         if keep_slot {
             print_warning(&slot::instructions(&self.fetch(name).await?.uid), self.format);
-        } else if kind == Source::KIND {
+        } else if has_slot {
             waiting("waiting for a worker to drop the slot".into(), self.drop_slot(name)).await?;
         }
         self.resources.delete(name).await?;
@@ -137,6 +140,9 @@ impl Admin {
     /// The records that the cluster deletes together with the resource, in words.
     async fn losses(&self, resource: &Resource) -> Vec<String> {
         let Some(uses) = uses(resource) else { return vec![OWN_STREAMS.into()] };
+        if self.kind == Mirror::KIND {
+            return Vec::new();
+        }
         let mut losses = Vec::from_iter(uses.owns_source.then(|| format!("all records of stream {}", resource.source)));
         if uses.error_stream.is_none() {
             let lost = match failures::count(&self.client, resource, COUNTED_MAX).await {

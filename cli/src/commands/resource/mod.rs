@@ -4,6 +4,7 @@ pub mod copy;
 pub mod edit;
 mod failures;
 mod lifecycle;
+pub mod remote;
 pub mod replay;
 pub mod report;
 pub mod reset;
@@ -100,9 +101,9 @@ pub struct Change {
 /// A connection for commands on one kind of resource.
 pub struct Admin {
     kind: &'static str,
-    client: Client,
-    resources: Resources,
-    format: Format,
+    pub client: Client,
+    pub resources: Resources,
+    pub format: Format,
 }
 
 impl Admin {
@@ -115,7 +116,7 @@ impl Admin {
         Admin { kind, resources: self.client.resources(kind), client: self.client.clone(), format: self.format }
     }
 
-    async fn fetch(&self, name: &str) -> Result<Resource, Failure> {
+    pub async fn fetch(&self, name: &str) -> Result<Resource, Failure> {
         self.resources.describe(name).await.map_err(|error| self.with_list_hint(error.into()))
     }
 

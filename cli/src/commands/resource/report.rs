@@ -3,6 +3,7 @@
 use braid_admin::Error;
 use braid_admin::consumers::Lag;
 use braid_admin::json::Pipeline;
+use braid_admin::mirrors::kinesis_lag;
 use braid_admin::resources::{Description, State, spec_json, stored_schema};
 use braid_admin::text::counted;
 use braid_client::{Resource, WorkerReport};
@@ -104,6 +105,7 @@ fn progress_rows(description: &Description) -> Rows {
     }
     rows.extend(description.state.advice(&description.resource).map(|advice| ("next", advice)));
     rows.extend((!is_source).then(|| ("lag", description.lag.as_ref().map_or_else(unknown, lag_text))));
+    rows.extend(kinesis_lag(&description.resource).map(|lag| ("lag", format!("at most {}", age_text(lag)))));
     if let Some(source) = description.source.as_ref().filter(|source| source.lsn > 0 && !source.is_slot_dropped) {
         let (slot, held) = (Source::slot_name(&description.resource.uid), bytes_text(source.retained_wal_bytes));
         rows.push(("slot", format!("{slot} at {}, holding {held} of WAL", Lsn(source.lsn))));
@@ -178,6 +180,7 @@ fn flatten(path: &str, value: &Value, rows: &mut Rows) {
     let (label, text) = match (value, value.as_u64()) {
         (Value::Null | Value::Bool(false), _) => return,
         _ if matches!(path, "resolutions" | "reloaded_tables" | "verify") => return,
+        (Value::String(pem), _) if path.ends_with("cluster.ca") && !pem.is_empty() => (path, "given".to_owned()),
         (Value::Object(_), _) if path == "tracking" => {
             (path, if value["whole_rows"] == true { "on, with whole rows" } else { "on" }.to_owned())
         }

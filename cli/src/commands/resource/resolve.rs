@@ -6,7 +6,7 @@ use braid_admin::resources::failures::{self, Entry};
 use braid_admin::resources::{Positions, State};
 use braid_admin::text::counted;
 use braid_client::{Resource, ResourceUpdate};
-use braid_pipeline::{Blocker, Delivery, Message, Source, SourceState, Spec, TableName};
+use braid_pipeline::{Blocker, Delivery, KINESIS_GAP, Message, Source, SourceState, Spec, TableName};
 
 use super::{Admin, Change, too_new};
 use crate::connect::Endpoints;
@@ -84,11 +84,14 @@ pub async fn run_for_source(args: SourceArgs, endpoints: &Endpoints, format: For
     let resource = admin.fetch(&name).await?;
     let (mut spec, state) = (Source::from_bytes(&resource.spec).map_err(too_new)?, State::new(&resource));
     let progress = Positions::in_source(&admin.client, &resource).await.unwrap_or_default().source.unwrap_or_default();
-    if !args.table.is_empty() {
+    let has_gap = spec.reads_kinesis() && state.reason().is_some_and(|reason| reason.starts_with(KINESIS_GAP));
+    if spec.reads_kinesis() && args.reload {
+        return Err(Failure::usage("--reload applies only to a source that reads PostgreSQL"));
+    } else if !args.table.is_empty() {
         request_tables(&mut spec, &resource, &args.table)?;
     } else if args.reload {
         request_reload(&mut spec, resource.version);
-    } else if state.blocker() == Some(Blocker::LostChanges) || progress.unresolved_failures() > 0 {
+    } else if has_gap || state.blocker() == Some(Blocker::LostChanges) || progress.unresolved_failures() > 0 {
         spec.resolutions.get_or_insert_default().accept_loss_version = resource.version;
     } else {
         return Err(Failure::new(Exit::Refused, format!("source {name} does not wait for --accept-loss ({state})")));

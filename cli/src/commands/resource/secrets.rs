@@ -10,8 +10,9 @@ use braid_pipeline::{Http, secret};
 use crate::exit::Failure;
 
 /// The stem of each pair of flags, and the secrets that it holds, separated by colons.
-const FLAGS: [(&str, &[&str]); 5] = [
+const FLAGS: [(&str, &[&str]); 6] = [
     ("s3-key", &[secret::S3_ACCESS_KEY_ID, secret::S3_SECRET_ACCESS_KEY]),
+    ("remote-key", &[secret::REMOTE_ACCESS_KEY_ID, secret::REMOTE_SECRET_ACCESS_KEY]),
     ("password", &[secret::PASSWORD]),
     ("token", &[secret::TOKEN]),
     ("signing-secret", &[secret::SIGNING_SECRET]),

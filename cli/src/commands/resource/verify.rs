@@ -29,6 +29,9 @@ pub async fn run(Args { name, copy, last }: Args, endpoints: &Endpoints, format:
     let admin = Admin::connect(Source::KIND, endpoints, format).await?;
     let resource = admin.fetch(&name).await?;
     let mut spec = Source::from_bytes(&resource.spec).map_err(too_new)?;
+    if spec.reads_kinesis() {
+        return Err(Failure::usage("verify applies only to a source that reads PostgreSQL"));
+    }
     if !last {
         if resource.paused {
             return Err(paused(&name));

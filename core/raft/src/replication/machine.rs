@@ -201,6 +201,7 @@ impl Machine {
             }
             (GroupCommand::SealShard(it), Applied::Sealed(Ok(_))) => waiters.wake([it.shard]),
             (_, Applied::Trimmed(Ok(it))) => waiters.wake(it.shards.iter().map(|trim| trim.shard)),
+            (_, Applied::Mirror(Ok(trims))) => waiters.wake(trims.iter().map(|trim| trim.shard)),
             (_, Applied::Dropped(shards)) => waiters.wake(shards.iter().copied()),
             (_, Applied::Extents(Ok(ExtentsChanged::Sealed { hand_over, .. }))) => {
                 waiters.wake(hand_over.shards.iter().map(|moved| moved.shard.id));
@@ -218,7 +219,7 @@ impl Machine {
             ) => {}
             (_, Applied::Migration(_) | Applied::DeviceStore(_) | Applied::SlotElsewhere | Applied::Tier(_)) => {}
             // Refused: nothing has changed.
-            (_, Applied::Sealed(_) | Applied::Trimmed(_)) => {}
+            (_, Applied::Sealed(_) | Applied::Trimmed(_) | Applied::Mirror(_)) => {}
         }
     }
 
@@ -250,6 +251,7 @@ impl Machine {
             }
             Applied::Trimmed(Ok(Trimmed { shards, .. }))
             | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards)))
+            | Applied::Mirror(Ok(shards))
             | Applied::Tier(Ok(TierChanged::Evicted(shards))) => self.trim_index(shards.clone()).await,
             _ => Ok(()),
         }

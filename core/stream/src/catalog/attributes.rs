@@ -16,11 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, CatalogError, CatalogReply, Change, StreamError, StreamMode, StreamStatus};
 use crate::catalog_command::{AttributeChange, ChangeAttributes, SetAccount};
 use crate::ids::StreamId;
+use crate::level::Level;
 use crate::level::LevelError;
 use crate::limits::{
     ACCOUNTS_MAX, CONSUMERS_CREATING_MAX, CONSUMERS_MAX, KEY_ID_CHARS_MAX, NAMESPACE_CHARS_MAX, POLICY_BYTES_MAX,
     TAG_KEY_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX, TIME_MS_MAX,
 };
+use crate::mirror;
 use crate::name::{ConsumerName, ProducerName};
 
 /// A stream's attributes. Strings are stored as the owner gave them.
@@ -142,6 +144,12 @@ impl Catalog {
 
     pub(super) fn change_attributes(&mut self, command: &ChangeAttributes) -> Result<CatalogReply, CatalogError> {
         let ChangeAttributes { stream: id, change, .. } = command;
+        if let AttributeChange::OnlyProducer { producer } = change {
+            self.check_not_mirror(*id)?;
+            if self.level() >= Level::MIRRORS && producer.as_ref().is_some_and(mirror::is_marker) {
+                return Err(AttributeError::ReservedProducer.into());
+            }
+        }
         if self.head.level < change.level() {
             return Err(LevelError::NotInForce { needs: change.level(), in_force: self.head.level }.into());
         }
@@ -389,4 +397,6 @@ pub enum AttributeError {
     Encrypted,
     #[error("only an on-demand stream can distribute its records automatically")]
     NotOnDemand,
+    #[error("this name of a producer is reserved for mirrors")]
+    ReservedProducer,
 }

@@ -95,16 +95,21 @@ impl Catalog {
     }
 
     pub(super) fn begin_reshard(&mut self, command: &BeginReshard) -> Result<CatalogReply, StreamError> {
+        self.check_not_mirror(command.stream)?;
         let stream = self.stream_mut(command.stream)?;
         if stream.status != StreamStatus::Active {
             return Err(StreamError::Status { stream: stream.id, status: stream.status });
         }
-        let splits = command.shapes.iter().filter(|it| matches!(it, Reshape::Split { .. })).count();
-        let more = splits.saturating_sub(command.shapes.len() - splits);
-        let name = stream.name.clone();
-        self.check_more_shards(&name, more as u32)?;
+        self.check_growth(command.stream, &command.shapes)?;
         self.begin(command.stream, &command.shapes, command.at_ms)?;
         Ok(CatalogReply::StreamUpdating { stream: command.stream })
+    }
+
+    /// Checks that the account of an existing stream has room for the shards that these steps add.
+    pub(super) fn check_growth(&self, id: StreamId, shapes: &[Reshape]) -> Result<(), StreamError> {
+        let splits = shapes.iter().filter(|shape| matches!(shape, Reshape::Split { .. })).count();
+        let more = splits.saturating_sub(shapes.len() - splits);
+        self.check_more_shards(&self.streams.by_id[&id].name, more as u32)
     }
 
     /// Assigns ids and groups to the children. The stream must have no other change in progress.
@@ -136,6 +141,8 @@ impl Catalog {
         };
         let Some(nth) = steps.iter().position(|step| step.parents == parents) else {
             let committed = |it: &SealedParent| match stream.shards.get(&it.shard).map(|shard| &shard.state) {
+                // A mirror's shard has the time at which the source closed it.
+                Some(ShardState::Closed { last, .. }) if self.mirrors.is_mirror(id) => *last == it.last,
                 Some(ShardState::Closed { last, at_ms, .. }) => (*last, *at_ms) == (it.last, it.at_ms),
                 _ => false,
             };
@@ -149,6 +156,7 @@ impl Catalog {
         let indexes = step.child_indexes();
         for &SealedParent { shard, last, at_ms } in &command.sealed {
             let parent = stream.shards.get_mut(&shard).expect("a step's parents are there");
+            let at_ms = self.mirrors.take_closing_ms(id, shard).unwrap_or(at_ms);
             parent.state = ShardState::Closed { last, at_ms, children: indexes.clone() };
         }
         let mut children = step.children;
@@ -165,6 +173,9 @@ impl Catalog {
             stream.status = StreamStatus::Active;
             let at_ms = command.sealed.iter().map(|it| it.at_ms).max().unwrap_or(0);
             self.scale_on(id, at_ms);
+            if self.change(id).is_none() {
+                self.continue_promotion(id, at_ms);
+            }
         }
         let left = self.scaling(id).map_or(0, |it| it.left);
         Ok(CatalogReply::ReshardCommitted { stream: id, left })
@@ -189,6 +200,18 @@ impl Catalog {
     /// Allowed for an ACTIVE stream, or while earlier settings are still being distributed. Then the newest settings
     /// count.
     pub(super) fn set_settings(&mut self, command: &SetSettings) -> Result<CatalogReply, StreamError> {
+        let changes = |stream: &Stream| {
+            command.retention_ms.is_some_and(|retention_ms| retention_ms != stream.retention_ms)
+                || command.limits.is_some_and(|limits| limits != stream.limits)
+        };
+        if self.stream_by_id(command.stream).is_some_and(changes) {
+            self.check_not_mirror(command.stream)?;
+        }
+        self.store_settings(command)
+    }
+
+    /// The same, also for a mirror.
+    pub(super) fn store_settings(&mut self, command: &SetSettings) -> Result<CatalogReply, StreamError> {
         let SetSettings { stream: id, retention_ms, limits } = *command;
         // The revision that this command creates.
         let revision = self.head.revision + 1;

@@ -186,6 +186,7 @@ impl Catalog {
         self.check_warm_streams(&mut found);
         self.check_resources(&mut found);
         self.check_documents(&mut found);
+        self.check_mirrors(&mut found);
         found
     }
 

@@ -16,6 +16,7 @@ use super::attributes::AttributeTable;
 use super::change::{Change, Changes};
 use super::homes::Homes;
 use super::members::{Cluster, Members, Node};
+use super::mirrors::Mirrors;
 use super::moving::Standing;
 use super::packing::Packing;
 use super::procedures::Procedures;
@@ -73,7 +74,8 @@ const ROLES: u8 = 22;
 const STORAGE_QUOTAS: u8 = 23;
 const WRITE_MODES: u8 = 24;
 const WARM_STREAMS: u8 = 25;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=WARM_STREAMS;
+const MIRRORS: u8 = 26;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=MIRRORS;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -107,6 +109,7 @@ impl Catalog {
         sections::write(&mut out, STORAGE_QUOTAS, &self.storage_quotas);
         sections::write(&mut out, WRITE_MODES, &self.write_modes);
         sections::write(&mut out, WARM_STREAMS, &self.warm_streams);
+        sections::write(&mut out, MIRRORS, &self.mirrors);
         Bytes::from(out)
     }
 
@@ -144,6 +147,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         resources: found.read(RESOURCES)?,
         packing: found.read(PACKING)?,
         warm_streams: found.read(WARM_STREAMS)?,
+        mirrors: found.read(MIRRORS)?,
         shard_moves: found.read(SHARD_MOVES)?,
         topology: found.read(TOPOLOGY)?,
         procedures: found.read(PROCEDURES)?,
@@ -266,6 +270,7 @@ impl Flat {
             resources: Resources::default(),
             packing: Packing::default(),
             warm_streams: BTreeSet::new(),
+            mirrors: Mirrors::default(),
             shard_moves: BTreeMap::new(),
             topology: Topology::default(),
             procedures: Procedures::default(),

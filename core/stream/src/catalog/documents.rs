@@ -11,6 +11,7 @@ use braid_probe::{Bug, planted};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::mirrors::schema_key;
 use super::resources::as_vec;
 use super::{Catalog, CatalogError, CatalogReply, StreamError, Violation};
 use crate::level::{Level, LevelError};
@@ -108,6 +109,9 @@ impl Catalog {
         if self.lacks_stream(key) {
             return Err(StreamError::NoSuchName { name: key.name.clone() }.into());
         }
+        if key.kind == DocumentKind::Schema {
+            self.check_not_mirror(self.names()[&key.name])?;
+        }
         change.check_size()?;
         let mut versions = self.documents.get(key).cloned().unwrap_or_default();
         // This also makes a retry succeed.
@@ -125,14 +129,48 @@ impl Catalog {
         let (created_ms, body) = (TIME_MS_MAX.min(*at_ms), body.clone().into());
         versions.push(DocumentVersion { version: version + 1, revision: self.revision() + 1, created_ms, body });
         versions.drain(..versions.len().saturating_sub(key.kind.versions_max()));
-        let others = || self.documents.iter().filter(|(other, _)| other.kind == key.kind && *other != key);
-        let bytes: usize =
-            others().flat_map(|(_, versions)| versions).chain(&versions).map(|kept| kept.body.len()).sum();
-        if bytes > DOCUMENTS_BYTES_MAX || others().count() >= DOCUMENTS_MAX {
-            return Err(DocumentError::Full(key.kind).into());
-        }
+        self.check_room(key, &versions)?;
         self.documents.insert(key.clone(), versions);
         Ok(CatalogReply::ResourceChanged)
+    }
+
+    fn check_room(&self, key: &DocumentKey, versions: &[DocumentVersion]) -> Result<(), DocumentError> {
+        let others = || self.documents.iter().filter(|(other, _)| other.kind == key.kind && *other != key);
+        let bytes: usize =
+            others().flat_map(|(_, versions)| versions).chain(versions).map(|kept| kept.body.len()).sum();
+        if bytes > DOCUMENTS_BYTES_MAX || others().count() >= DOCUMENTS_MAX {
+            return Err(DocumentError::Full(key.kind));
+        }
+        Ok(())
+    }
+
+    /// The versions of a source's schema as its mirror stores them.
+    pub(super) fn checked_schema(
+        &self,
+        stream: &StreamName,
+        versions: &[DocumentVersion],
+    ) -> Result<Vec<DocumentVersion>, DocumentError> {
+        let key = schema_key(stream);
+        if versions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let are_consecutive = versions.windows(2).all(|pair| pair[0].version.checked_add(1) == Some(pair[1].version));
+        if !are_consecutive || versions.len() > key.kind.versions_max() {
+            return Err(DocumentError::Conflict(key));
+        }
+        self.check_room(&key, versions)?;
+        // Revisions must ascend, and the newest one tells readers that the schema has changed.
+        let revisions = (0..versions.len() as u64).rev().map(|age| (self.revision() + 1).saturating_sub(age));
+        let stored = |(version, revision): (&DocumentVersion, u64)| DocumentVersion { revision, ..version.clone() };
+        Ok(versions.iter().zip(revisions).map(stored).collect())
+    }
+
+    pub(super) fn replace_schema(&mut self, stream: &StreamName, versions: Vec<DocumentVersion>) {
+        if versions.is_empty() {
+            self.documents.remove(&schema_key(stream));
+        } else {
+            self.documents.insert(schema_key(stream), versions);
+        }
     }
 
     pub(super) fn check_documents(&self, found: &mut Vec<Violation>) {

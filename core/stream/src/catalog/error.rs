@@ -52,6 +52,8 @@ pub enum CatalogError {
     Topology(#[from] TopologyError),
     #[error(transparent)]
     Replication(#[from] ReplicationError),
+    #[error(transparent)]
+    Mirror(#[from] super::MirrorError),
 }
 
 impl From<InitError> for CatalogError {
@@ -238,6 +240,10 @@ pub enum GroupError {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StreamError {
+    /// Only its source may make this change.
+    Mirror {
+        stream: StreamId,
+    },
     LocalRetention {
         local_ms: u64,
         retention_ms: u64,
@@ -306,6 +312,9 @@ impl From<ReshardError> for StreamError {
 impl fmt::Display for StreamError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            StreamError::Mirror { .. } => {
+                f.write_str("the stream is a mirror: make this change at its source, or promote the mirror")
+            }
             StreamError::Exists { name, stream } => {
                 write!(f, "stream {name} exists, with id {stream}")
             }

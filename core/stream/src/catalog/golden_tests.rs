@@ -10,7 +10,7 @@ fn checkpoint() {
     let mut checkpoints = section_samples! { Catalog, empty;
         head, members, replicas, streams, changes, attributes, former, access, stream_keys, quotas, only_producers,
         safeguards, resources, packing, shard_moves, topology, procedures, homes, storage, documents, storage.tenancy,
-        access.roles, storage_quotas, write_modes, warm_streams,
+        access.roles, storage_quotas, write_modes, warm_streams, mirrors,
     };
     assert_all_sections(&checkpoints, Catalog::decode);
 

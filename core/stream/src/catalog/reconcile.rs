@@ -221,6 +221,7 @@ impl Reconciler<'_> {
     /// Takes over the stream's change and moves in progress, and notes what the catalog knew of each shard.
     fn end_changes(&mut self, stream: &mut Stream) {
         stream.status = StreamStatus::Active;
+        self.catalog.mirrors.forget_steps(stream.id);
         if let Some(Change::Reshard(steps)) = self.catalog.changes.under_way.remove(&stream.id) {
             stream.shards.extend(steps.into_iter().flat_map(|step| step.children));
         }

@@ -114,7 +114,9 @@ impl Catalog {
         let (source, owns_errors) = (&create.source, create.error_stream.is_none());
         let errors = create.error_stream.clone().unwrap_or_else(|| self.name_error_stream(key, source));
         self.check_usable(key, source, create.owns_source)?;
-        self.check_usable(key, &errors, owns_errors)?;
+        // A mirror neither reads a stream here nor has failures. It needs one shard, whose lease elects its worker.
+        let is_one_stream = create.owns_source && errors == *source && self.level() >= Level::MIRRORS;
+        self.check_usable(key, &errors, owns_errors || is_one_stream)?;
         let settings = self.settings();
         let new = |name: &StreamName, shards, retention_ms: u64, mode, record_bytes_max| CreateStream {
             at_ms,
@@ -125,7 +127,9 @@ impl Catalog {
             limits: LimitOverrides { record_bytes_max, ..LimitOverrides::default() },
         };
         let mut managed = Vec::new();
-        if create.owns_source {
+        if is_one_stream {
+            managed.push(new(source, 1, RETENTION_MS_DEFAULT, StreamMode::Provisioned, None));
+        } else if create.owns_source {
             managed.push(new(source, SHARDS_ON_DEMAND, RETENTION_MS_DEFAULT, StreamMode::OnDemand, None));
         }
         if owns_errors {

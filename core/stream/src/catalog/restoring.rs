@@ -89,6 +89,7 @@ impl Catalog {
             procedures: Procedures::default(),
             homes: self.homes,
             documents: self.documents,
+            mirrors: self.mirrors,
             storage: self.storage.restored(),
         })
     }
@@ -107,7 +108,7 @@ impl Catalog {
             revision,
             retention_ms: stream.retention_ms,
             limits: stream.limits.resolve(),
-            only_producer: self.only_producer(stream.id).cloned(),
+            only_producer: self.admitted_producer(stream.id),
         }
     }
 }

@@ -100,7 +100,7 @@ impl Stream {
         has_parent && after - before > SKIPPED_IDS_MIN
     }
 
-    fn skip_shard_ids(&mut self, backup_age_ms: u64) {
+    pub(super) fn skip_shard_ids(&mut self, backup_age_ms: u64) {
         let wanted = u64::from(self.next_shard) + u64::from(SKIPPED_IDS_MIN) + backup_age_ms / 1000;
         let allowed = wanted.min(SKIPPED_ID_MAX.into()) as u32;
         self.next_shard = self.next_shard.max(allowed);
@@ -264,7 +264,7 @@ impl Rollover<'_> {
     }
 
     fn open(&mut self, group: GroupId, shards: Vec<ShardSpec>, producers: Vec<Inherited>) -> Result<(), RolloverError> {
-        let only_producer = self.catalog.only_producer(self.id).cloned();
+        let only_producer = self.catalog.admitted_producer(self.id);
         let command = OpenShards { at_ms: self.at_ms, shards, producers, only_producer };
         match self.apply(group, GroupCommand::OpenShards(command))? {
             Applied::Opened(opened) => opened.map(drop).map_err(RolloverError::new),

@@ -77,6 +77,7 @@ impl Catalog {
     pub fn autoscale(&self, stream: StreamId) -> Option<Bounds> {
         let stream = self.streams.by_id.get(&stream)?;
         match stream.mode {
+            _ if self.mirrors.is_mirror(stream.id) => None,
             StreamMode::OnDemand => Some(self.on_demand_bounds(stream, self.warm_shards(stream.id))),
             StreamMode::Provisioned => self.changes.autoscale.get(&stream.id).copied(),
         }
@@ -110,6 +111,7 @@ impl Catalog {
 
     pub(super) fn set_shard_count(&mut self, command: &SetShardCount) -> Result<CatalogReply, StreamError> {
         let id = command.stream;
+        self.check_not_mirror(id)?;
         let now_ms = self.head.last_time_ms.max(command.at_ms.min(TIME_MS_MAX));
         let stream = self.stream_mut(id)?;
         if stream.status != StreamStatus::Active {
@@ -163,7 +165,12 @@ impl Catalog {
     }
 
     /// Begins the steps that can run now. Returns the scaling with the steps that remain.
-    fn begin_ready(&mut self, id: StreamId, mut scaling: Scaling, at_ms: u64) -> Result<Scaling, StreamError> {
+    pub(super) fn begin_ready(
+        &mut self,
+        id: StreamId,
+        mut scaling: Scaling,
+        at_ms: u64,
+    ) -> Result<Scaling, StreamError> {
         let stream = self.stream_mut(id)?;
         let ready = scale::ready(&open(stream), &scaling.waiting, STEPS_AT_ONCE);
         assert!(!ready.is_empty(), "the first step of a plan can always be carried out");

@@ -197,6 +197,7 @@ impl Catalog {
         self.stream_keys.0.remove(&id);
         self.only_producers.set(id, None);
         self.write_modes.forget(id);
+        self.mirrors.forget(id);
         if planted(Bug::StreamIdReused) && id.0 + 1 == self.streams.next {
             self.streams.next -= 1;
         }

@@ -32,7 +32,7 @@ fn catalog_commands() {
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
         BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
         ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource SetPacking
-        ChangeTopology ChangeStorage ChangeDocument ChangeSafeguards AdvanceProcedure ChangeStorageQuota
+        ChangeTopology ChangeStorage ChangeDocument ChangeSafeguards AdvanceProcedure ChangeStorageQuota ChangeMirror
     };
     let mut encodings = Encodings::new();
     for (name, command) in commands {
@@ -47,7 +47,7 @@ fn catalog_commands() {
 fn data_group_commands() {
     let mut commands = command_samples! { GroupCommand:
         OpenShards DropStream SealShard Trim SetSettings ForgetShards SetLevel Tables OpenProducer ConsumerGroup Extents
-        Migration DeviceStore Tier
+        Migration DeviceStore Tier Mirror
     };
     commands.extend(short_forms().into_iter().chain(appends()).map(|(name, command)| (name.to_owned(), command)));
     let mut encodings = Encodings::new();
@@ -97,6 +97,7 @@ fn appends() -> Vec<(&'static str, GroupCommand)> {
         ("Append/short", short_append()),
         ("Append/encrypted", append(Terms::default(), Stored::Sealed("ciphertext".into()))),
         ("Append/conditional", append(Terms { next: sample(), ..Terms::default() }, record(None))),
+        ("Append/mirrored", append(Terms { next: sample(), arrival_ms: Some(7), numbered: None }, record(None))),
         ("Append/bookmark", append(Terms { numbered: Some(bookmarked), ..Terms::default() }, record(None))),
         ("Append/idempotent", append(Terms { numbered: Some(numbered), ..Terms::default() }, record(None))),
     ]

@@ -6,6 +6,7 @@
 //! Invariant: a line is never changed or removed. A new variant, command tag or section tag fails until it has a line.
 
 mod commands;
+mod mirror_calls;
 mod sample;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -132,6 +132,37 @@ impl Producers {
         }
     }
 
+    /// Whether the group can remember this producer of a mirror. Its source has made all other checks.
+    pub(super) fn admit_mirrored(
+        &self,
+        level: Level,
+        stream: StreamId,
+        producer: &ProducerName,
+    ) -> Result<(), ProducerRefused> {
+        if self.get(stream, producer).is_some() { Ok(()) } else { self.has_room(level, stream) }
+    }
+
+    /// Takes over the epochs of a mirror's source, and those numbers whose records the `open` shards or their ancestors have.
+    pub(super) fn adopt(&mut self, stream: StreamId, open: &[&Shard], producers: &[Inherited]) {
+        let position = |receipt: &Receipt| (receipt.shard, receipt.offset);
+        for inherited in producers {
+            let list = self.enter_heir(stream, inherited).shards.entry(ALL_SHARDS).or_default();
+            for area in &inherited.areas {
+                let Receipt { shard: index, offset, count, .. } = area.newest;
+                let end = (index, offset.0.saturating_add(count.into()));
+                let overlapping = &open[areas::overlapping(open, area.range, |shard| shard.range)];
+                let copied = overlapping.iter().filter(|shard| end <= (shard.id.index, shard.next.0));
+                for part in copied.filter_map(|shard| areas::clip(area, shard.range)) {
+                    if areas::within(list, part.range).all(|known| position(&known.newest) < position(&part.newest)) {
+                        areas::overwrite(list, part);
+                    }
+                }
+            }
+            areas::coalesce(list);
+        }
+        self.recount(stream);
+    }
+
     /// Whether the stream may get another producer. In a full group, each stream can still use an equal share of the limit.
     fn has_room(&self, level: Level, stream: StreamId) -> Result<(), ProducerRefused> {
         let most = limit(Limit::ProducerEntries, PRODUCERS_MAX);

@@ -9,6 +9,7 @@ use std::fmt;
 
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{GroupId, Offset, ShardId};
+use crate::mirror::MirrorRefused;
 use crate::producer::ProducerRefused;
 use crate::sequence::{SECOND_MAX, SequenceNumber};
 
@@ -39,6 +40,7 @@ pub enum Refused {
         shard: ShardId,
         from: GroupId,
     },
+    Mirror(MirrorRefused),
 }
 
 /// Users read this, so it names shards as they do, without the stream's id.
@@ -58,6 +60,7 @@ impl fmt::Display for Refused {
             }
             Refused::Moved { shard, from } => write!(f, "{} is moving out of Raft group {from}", shard.name()),
             Refused::Producer(refused) => refused.fmt(f),
+            Refused::Mirror(refused) => refused.fmt(f),
         }
     }
 }

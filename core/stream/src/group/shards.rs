@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::producers::Producers;
 use super::shard_table::ShardTable;
-use super::{Placed, Refused, SealRefused, SliceResult, TrimRefused, Violation};
+use super::{Placed, Refused, SealRefused, SliceResult, TrimRefused, Violation, mirroring};
 use crate::batch::{BatchView, Slice, Terms};
 use crate::command::{SealShard, SetSettings, ShardTrim};
 use crate::ids::{Offset, ShardId, StreamId};
@@ -70,7 +70,11 @@ impl Shards {
     ) -> Result<Placed, Refused> {
         shard.takes_appends()?;
         let first = shard.next;
-        let Terms { next, numbered } = terms.unwrap_or_default();
+        let terms = terms.unwrap_or_default();
+        if terms.arrival_ms.is_some() {
+            return mirroring::append(shard, slice, terms, level, time_ms, producers, only);
+        }
+        let Terms { next, numbered, .. } = terms;
         // Before the place: if an earlier attempt has appended the records, it has moved the shard's end.
         if let Some(numbered) = &numbered {
             shard.covers(&numbered.range)?;

@@ -128,7 +128,7 @@ fn terms() -> impl Strategy<Value = Terms> {
             bookmark: (more == 2).then_some(Bookmark([first as u8; 32])),
         });
     let next = option::weighted(0.3, (0..4u64).prop_map(Offset));
-    (next, option::weighted(0.9, numbered)).prop_map(|(next, numbered)| Terms { next, numbered })
+    (next, option::weighted(0.9, numbered)).prop_map(|(next, numbered)| Terms { arrival_ms: None, next, numbered })
 }
 
 fn append_on_terms(time_ms: u64, slices: &[(ShardId, Terms)]) -> GroupCommand {
@@ -345,7 +345,10 @@ fn a_repetition_is_found_before_it_is_refused_for_another_reason() {
     let range = HashRange::split_even(2)[1];
     let numbered =
         Numbered { producer: producer.clone(), epoch: Epoch(5), first: 1, last: 1, range, digest: 7, bookmark: None };
-    let call = append_on_terms(12_000, &[(shard, Terms { next: Some(Offset(0)), numbered: Some(numbered) })]);
+    let call = append_on_terms(
+        12_000,
+        &[(shard, Terms { arrival_ms: None, next: Some(Offset(0)), numbered: Some(numbered) })],
+    );
     let outcome = |applied| match applied {
         Applied::Appended(mut appended) => appended.slices.remove(0).outcome,
         other => panic!("{other:?}"),
@@ -694,7 +697,7 @@ fn slice_of(shard: ShardId, producer: Option<(&str, u64)>) -> GroupCommand {
         digest: 7,
         bookmark: None,
     });
-    append_on_terms(1, &[(shard, Terms { next: None, numbered })])
+    append_on_terms(1, &[(shard, Terms { arrival_ms: None, next: None, numbered })])
 }
 
 #[test]

@@ -113,7 +113,9 @@ impl Group {
         }
         reachable!(Mark::ObjectCommitted);
         let tier = self.tier.streams.entry(stream).or_default();
-        tier.objects.push(object);
+        // Lookups bisect the objects by this time. A mirror's shards lag by different times, so its objects' own don't ascend.
+        let last_ms = tier.objects.last().map_or(object.last_ms, |before| before.last_ms.max(object.last_ms));
+        tier.objects.push(Object { last_ms, ..object });
         tier.uploaded = ends.clone();
         self.assert_watermarks(stream);
         for shard in self.stored_shards_of(stream) {

@@ -118,7 +118,7 @@ mod tests {
         let newest @ Receipt { first, last, range, digest, bookmark, .. } = receipt(Some(BOOKMARK));
         let (producer, epoch) = (ProducerName::parse("p").unwrap(), Epoch(7));
         let numbered = Numbered { producer: producer.clone(), epoch, first, last, range, digest, bookmark };
-        let terms = Terms { next: None, numbered: Some(numbered) };
+        let terms = Terms { arrival_ms: None, next: None, numbered: Some(numbered) };
         let mut batch = BatchBuilder::new(0);
         batch.push_slice(SHARD, &terms, [Stored::Sealed("x".into())]);
         let batch = BatchView::decode(batch.finish().payload).unwrap();

@@ -35,6 +35,7 @@ pub fn producer(name: &str) -> ProducerName {
 pub fn numbered(name: &str, epoch: u64, number: u64) -> Terms {
     let (producer, range) = (producer(name), HashRange::FULL);
     Terms {
+        arrival_ms: None,
         next: None,
         numbered: Some(Numbered {
             producer,
@@ -218,8 +219,11 @@ fn offsets_time_numbers_and_epochs_continue_in_the_next_home() {
         Err(Refused::Producer(ProducerRefused::Repeated { newest: 40, .. }))
     ));
     assert!(matches!(append(numbered("idle", 6, 1)), Err(Refused::Producer(ProducerRefused::Fenced { .. }))));
-    assert!(matches!(append(Terms { next: Some(Offset(2)), numbered: None }), Err(Refused::NotNext { .. })));
-    assert_eq!(append(Terms { next: Some(Offset(3)), numbered: None }), Ok((3, 9_000)));
+    assert!(matches!(
+        append(Terms { next: Some(Offset(2)), numbered: None, arrival_ms: None }),
+        Err(Refused::NotNext { .. })
+    ));
+    assert_eq!(append(Terms { arrival_ms: None, next: Some(Offset(3)), numbered: None }), Ok((3, 9_000)));
 
     let moved_in: Vec<_> = cluster.groups[&SECOND].moved_in().collect();
     let [(Shard { id: SHARD, .. }, [sealed])] = moved_in[..] else { panic!("{moved_in:?}") };

@@ -21,6 +21,7 @@ mod load;
 mod manifests;
 mod metadata;
 mod migration;
+mod mirrors;
 mod moves;
 mod name;
 mod placement;

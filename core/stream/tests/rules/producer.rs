@@ -126,7 +126,7 @@ impl Cluster {
         for (range, slice) in plan.slices {
             let records: Vec<&(u64, Record)> = slice.iter().map(|&nth| &call.records[mine[nth]]).collect();
             let numbered = numbered(producer, epoch, range, &records);
-            let terms = Terms { next: None, numbered: Some(numbered) };
+            let terms = Terms { arrival_ms: None, next: None, numbered: Some(numbered) };
             let mut batch = BatchBuilder::new(1);
             batch.push_slice(shard, &terms, records.iter().map(|(_, record)| Stored::from(record)));
             let command = GroupCommand::decode(batch.finish().payload).unwrap();
@@ -238,7 +238,11 @@ fn a_new_run_locks_out_the_old_one_in_every_shard() {
     for (shard, range, group) in cluster.open.clone() {
         let command = |epoch, first: u64| {
             let records = [&(first, record(9, first))];
-            let terms = Terms { next: None, numbered: Some(numbered(&name(), Epoch(epoch), range, &records)) };
+            let terms = Terms {
+                arrival_ms: None,
+                next: None,
+                numbered: Some(numbered(&name(), Epoch(epoch), range, &records)),
+            };
             let mut batch = BatchBuilder::new(1);
             batch.push_slice(shard, &terms, [Stored::from(&records[0].1)]);
             GroupCommand::decode(batch.finish().payload).unwrap()

@@ -10,6 +10,7 @@
 //! check, so it must be cheap.
 
 mod intent;
+mod mirrors;
 mod resources;
 mod revocation;
 mod roles;

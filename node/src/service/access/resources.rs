@@ -9,6 +9,7 @@ use braid_stream::name::{ConsumerName, StreamName};
 
 use super::AccessControl;
 use super::intent::{Permission, Target};
+use super::mirrors;
 use crate::access::{self, Denied, Operation, Principal, arn};
 use crate::call::{Call, Error, GroupCall, Reason};
 use crate::service::managed_groups::{find_owner, joins, managing_resource};
@@ -49,7 +50,8 @@ impl Reach<'_> {
 
     fn permissions(&self, key: &ResourceKey) -> Vec<Permission> {
         let mut needed = Vec::from(READ.map(|action| self.on_source(key, action)));
-        if let Some(stream) = self.dead_letters {
+        let is_own_source = |stream: &StreamName| self.owns_source && stream == self.source;
+        if let Some(stream) = self.dead_letters.filter(|stream| !is_own_source(stream)) {
             if self.replays {
                 needed.extend(READ.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
             }
@@ -151,6 +153,11 @@ impl AccessControl {
                 is_joined(&|joins| joins.references.contains(&key.name))
             }
             Target::Resource(key) => iam(&key.kind).is_some_and(|names| names.describe == action.id),
+            // The service then checks the rights of the mirror's owner.
+            Target::Stream(stream) if mirrors::ACTIONS.contains(&action.id) => {
+                let has_owner = |resource: &Resource| resource.definition.owner.is_some();
+                self.cluster.in_catalog(|catalog| mirrors::mirrors_of(catalog, stream).any(has_owner))
+            }
             Target::Stream(stream) => {
                 let reads = READ.contains(&action.id) || FOLLOW.contains(&action.id);
                 let needs = |(key, resource): (&ResourceKey, &Resource)| {

@@ -103,8 +103,8 @@ pub fn no_shard(routes: &StreamRoutes, index: u32) -> Error {
         Error::new(
             Reason::ShardNotFound(Some(index)),
             format!(
-                "stream {stream} has no shard {name}: a restore has lost the shards that were opened after its backup; start \
-                 at the backup's time"
+                "stream {stream} has no shard {name}: a restore has lost the shards that were opened after its backup, or a \
+                 forced promotion those that were not mirrored; start at the time up to which the stream is complete"
             ),
         )
     } else if routes.has_forgotten(shard) {

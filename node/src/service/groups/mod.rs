@@ -16,6 +16,7 @@
 
 mod commits;
 mod fencing;
+mod following;
 mod members;
 mod routing;
 mod shares;
@@ -142,6 +143,7 @@ impl ConsumerGroups {
             GroupCall::IssueIncarnation(member) => {
                 self.issue_incarnation(group, named()?, member.clone()).await.map(GroupReply::Incarnation)
             }
+            GroupCall::Follow { start, places } => self.follow(group, &named()?, *start, places).await,
             GroupCall::Reset { start, forced } => {
                 let name = &named()?;
                 self.has_no_members(group, name, *forced).await?;

@@ -207,7 +207,7 @@ impl Resources {
                 source: resource.source.name.clone(),
                 consumer_group: source_group(&key, &resource).name,
                 workers: workers.len(),
-                paused: resource.paused,
+                paused: resource.paused || self.mirror_used_by(&resource).is_some(),
                 waiting: workers.iter().any(|report| report.waiting.is_some()),
                 retention_ms: retention_ms.unwrap_or_default(),
                 denied: self.view(key, resource).denied.is_some(),

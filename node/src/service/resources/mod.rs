@@ -200,6 +200,11 @@ impl Resources {
 
     /// Pauses or resumes a resource.
     pub async fn pause_resource(&self, call: &Call, key: &ResourceKey, paused: bool) -> Result<ResourceView, Error> {
+        if !paused && let Some(stream) = self.mirror_used_by(&self.stored_resource(call, key, Freshness::Fresh).await?)
+        {
+            let why = format!("stream {stream} is a mirror, so {key} stays paused until that is promoted");
+            return Err(Error::new(Reason::NotPossible, why));
+        }
         self.change_resource(call, key, ResourceChange::SetPaused { paused }).await?;
         let done = if paused { "paused" } else { "resumed" };
         self.describe_resource(call, key).await.map_err(|error| incomplete(key, done, error))

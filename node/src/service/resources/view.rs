@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use braid_stream::Level;
 use braid_stream::catalog::{Catalog, Resource, ResourceError, ResourceKey, ResourceUid};
+use braid_stream::name::StreamName;
 
 use super::coordinator::missing_encryption;
 use super::secrets::ResourceSecrets;
@@ -166,7 +167,14 @@ impl Resources {
         self.assignment(key, resource).view
     }
 
-    fn assignment(&self, key: ResourceKey, resource: Resource) -> Assignment {
+    /// A resource is paused while it uses a mirror. Otherwise both sites would deliver each record.
+    pub(super) fn mirror_used_by(&self, resource: &Resource) -> Option<StreamName> {
+        let mirror = |catalog: &Catalog| resource.streams().find(|used| catalog.mirror(used.id).is_some()).cloned();
+        self.cluster.in_catalog(mirror).map(|used| used.name)
+    }
+
+    fn assignment(&self, key: ResourceKey, mut resource: Resource) -> Assignment {
+        resource.paused |= self.mirror_used_by(&resource).is_some();
         let runnable = self.access.check_owner(&key, &resource).and_then(|()| {
             if self.cluster.in_catalog(|catalog| missing_encryption(catalog, &key, &resource)).is_some() {
                 return Err("its source is encrypted, and its error stream is not yet".into());

@@ -34,7 +34,7 @@ impl Writes {
 
     /// A resource's own error stream always takes the workers' records. Otherwise a delivery would stall at its first bad record, and a full
     /// account could not deliver its records before it deletes them.
-    pub(super) fn check_storage_quota(&self, call: &Call, stream: &Stream) -> Result<(), Error> {
+    pub fn check_storage_quota(&self, call: &Call, stream: &Stream) -> Result<(), Error> {
         let account = || self.cluster.shares.account_of(&stream.name);
         let exceeded = self.cluster.in_catalog(|catalog| {
             if catalog.storage_quotas().is_empty() {

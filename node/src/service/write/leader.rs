@@ -163,7 +163,12 @@ impl Writes {
     ///
     /// Once a change of the stream's key is complete, every group has its revision. So a node whose catalog has that
     /// revision knows the key. A new leader may not have applied the revision yet, and asks the catalog's leader instead.
-    async fn cipher(&self, stream: StreamId, group: &GroupHandle, items: &[Item<'_>]) -> Result<Option<Cipher>, Error> {
+    pub(super) async fn cipher(
+        &self,
+        stream: StreamId,
+        group: &GroupHandle,
+        items: &[Item<'_>],
+    ) -> Result<Option<Cipher>, Error> {
         let catalog = self.cluster.catalog()?;
         let is_informed = group.has_caught_up() || Box::pin(catalog.is_current()).await;
         // The revision is read only now: while a new leader catches up, it may apply one.

@@ -16,6 +16,7 @@ mod append;
 mod distribution;
 mod forward;
 mod leader;
+mod mirrored;
 mod producers;
 mod route;
 mod shedding;
@@ -29,7 +30,9 @@ use braid_env::time::Instant;
 use braid_stream::Level;
 use braid_stream::catalog::Stream;
 use braid_stream::ids::StreamId;
+use braid_stream::mirror::is_marker;
 use braid_stream::name::StreamName;
+use braid_stream::producer::ProducerRefused;
 use braid_stream::record::{Record, check_request};
 
 use super::audit::AuditTrail;
@@ -127,7 +130,8 @@ impl Writes {
         check_request(records, &routes.limits)?;
         self.check_storage_quota(call, &routes.stream)?;
         let producer = options.numbers.as_ref().map(|numbers| &numbers.producer);
-        match self.cluster.in_catalog(|catalog| catalog.only_producer(routes.stream.id).cloned()) {
+        match self.cluster.in_catalog(|catalog| catalog.admitted_producer(routes.stream.id)) {
+            Some(only) if is_marker(&only) => Err(ProducerRefused::Mirror.into()),
             Some(only) if producer != Some(&only) => Err(Error::new(
                 Reason::NotTheProducer,
                 format!("stream {name} takes records only from producer {only}"),

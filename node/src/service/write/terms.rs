@@ -63,12 +63,15 @@ pub fn plan<'a>(
             }
         };
         let Some(numbers) = &options.numbers else {
-            terms.push((items.len(), Terms { next, numbered: None }));
+            terms.push((items.len(), Terms { arrival_ms: None, next, numbered: None }));
             planned.extend(items);
             continue;
         };
         for (range, items) in unstored_slices(group, numbers, options.is_whole(), &items, verdicts) {
-            terms.push((items.len(), Terms { next, numbered: Some(numbered(numbers, range, &items)) }));
+            terms.push((
+                items.len(),
+                Terms { arrival_ms: None, next, numbered: Some(numbered(numbers, range, &items)) },
+            ));
             planned.extend(items);
         }
     }

@@ -22,7 +22,7 @@ pub enum Part {
     Destination,
     /// The search for rows that a database has lost, and their reload.
     Reload,
-    /// The periodic work on an Iceberg table, or on a source's tables.
+    /// The periodic work on an Iceberg table, on a source's tables, or on a mirror's streams.
     Maintenance,
     /// The end of a reload in a database copy.
     Barrier,
@@ -35,6 +35,8 @@ pub enum Part {
     },
     /// The stopped tables of a database copy in Iceberg. The others go on, unless another part stalls.
     Tables,
+    /// The search for a mirror's streams.
+    Streams,
     /// The source's tables that a database copy lacks.
     MissingTables,
     /// An alert's notifications. It goes on evaluating.

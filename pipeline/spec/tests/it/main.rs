@@ -4,6 +4,7 @@ mod alerts;
 mod calendar;
 mod copies;
 mod dashboard;
+mod other_sites;
 mod pattern;
 mod prefix;
 mod schema;

@@ -1,4 +1,4 @@
-//! Elects the worker that runs a query or a source, and stores its checkpoint.
+//! Elects the worker that runs a query, a source or a mirror, and stores its checkpoint.
 //!
 //! All workers join the resource's consumer group on its *error stream*, which it owns and which has one shard. The lease
 //! of the shard with hash key 0 is the right to run the resource, and its metadata is the checkpoint. If that stream is

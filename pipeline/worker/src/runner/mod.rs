@@ -5,6 +5,8 @@ mod copy;
 mod election;
 #[cfg(feature = "iceberg")]
 mod iceberg_copy;
+mod kinesis;
+mod mirror;
 mod missing_tables;
 pub mod pipeline;
 pub mod query;
@@ -12,7 +14,7 @@ mod reload;
 mod source;
 mod stopped_tables;
 
-use braid_pipeline::{Alert, Query, Source, Spec};
+use braid_pipeline::{Alert, Mirror, Query, Source, Spec};
 pub use braid_runner::runner::rows;
 use braid_runner::runner::{
     Assigned, LEASE, RETRY_INTERVAL, Runner, commit, error_stream, health, ledger, shard, stopped,
@@ -27,6 +29,10 @@ pub fn run(assigned: Assigned<Worker>) -> BoxFuture<'static, ()> {
     match assigned.resource.kind.as_str() {
         Query::KIND => query::run(candidate(assigned)).boxed(),
         Alert::KIND => query::alert::run(assigned).boxed(),
+        Mirror::KIND => mirror::run(candidate(assigned)).boxed(),
+        Source::KIND if Source::from_bytes(&assigned.resource.spec).is_ok_and(|spec| spec.reads_kinesis()) => {
+            kinesis::run(candidate(assigned)).boxed()
+        }
         Source::KIND => source::run(candidate(assigned)).boxed(),
         _ => braid_runner::runner::run(assigned, pipeline::open).boxed(),
     }

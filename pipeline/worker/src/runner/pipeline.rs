@@ -48,6 +48,9 @@ fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Resu
             "AmazonOpenSearchService-failed",
         ),
         Destination::Http(http) => DataOutput::new(sinks::http::open(context, http)?, "http-endpoint-failed"),
+        Destination::RemoteStream(stream) => {
+            DataOutput::new(sinks::remote_stream::open(context, stream)?, sinks::remote_stream::STEP)
+        }
     };
     Pipeline::delivery(&context.to_dyn(), spec, data, Box::new(Transforms::open(context, spec)?))
 }

@@ -8,6 +8,7 @@ pub mod http;
 pub mod notifications;
 pub mod opensearch;
 pub mod postgres;
+pub mod remote_stream;
 pub mod signing;
 #[cfg(test)]
 mod test_servers;

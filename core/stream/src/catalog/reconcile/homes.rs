@@ -58,7 +58,7 @@ impl Reconciler<'_> {
             versions.sort_by_key(|version| (version.first < version.shard.next).then_some(Reverse(version.first)));
         }
         let Some(Version { mut group, shard, has_left, first, chain, .. }) = versions.pop() else {
-            let only_producer = self.catalog.only_producer(stream.id).cloned();
+            let only_producer = self.catalog.admitted_producer(stream.id);
             let open = OpenShards { at_ms, shards: vec![stream.spec(index, listed)], producers, only_producer };
             return self.open(listed.group, id, &GroupCommand::OpenShards(open));
         };

@@ -128,7 +128,7 @@ pub fn describe(spec: &Delivery) -> Value {
         Some(Destination::Http(http)) => {
             all["HttpEndpointDestinationDescription"] = complete(http::describe(spec, http))
         }
-        Some(Destination::Postgres(_)) | None => {}
+        Some(Destination::Postgres(_) | Destination::RemoteStream(_)) | None => {}
     }
     all
 }

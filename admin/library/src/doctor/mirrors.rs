@@ -1,0 +1,69 @@
+//! Findings about mirrors, and about sources that read Kinesis.
+
+use std::time::Duration;
+
+use braid_client::{Client, Resource};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Finding, Step, Urgency, unexamined};
+use crate::mirrors::{MirrorStatus, kinesis_lag};
+use crate::resources::State;
+use crate::text::age_text;
+
+/// As for the alert BraidMirrorLagging. A healthy mirror lags by less than a second.
+const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// Such a source stores an idle shard's position only every 30 seconds.
+const KINESIS_LAG_MAX: Duration = Duration::from_secs(300);
+
+pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) -> Option<Finding> {
+    let name = &resource.name;
+    let state = State::new(resource);
+    if let Some(lag) = kinesis_lag(resource) {
+        let summary = summary(&format!("Source {name}"), &state, lag, KINESIS_LAG_MAX)?;
+        let impact = "Kinesis removes records after its retention, whether they were copied or not.";
+        return Some(finding(Urgency::Soon, summary, impact, resource, &state, "describe"));
+    }
+
+    let subject = format!("Mirror {name}");
+    let status = match timeout_at(deadline, MirrorStatus::fetch(client, resource.clone())).await {
+        Ok(Ok(status)) => status,
+        Ok(Err(error)) => return Some(unexamined::from_error(&subject, &error)),
+        Err(_) => return Some(unexamined::finding(&subject, "the request timed out")),
+    };
+    let lag = status.lag()?;
+    if status.spec.promotion.is_some() {
+        let summary = format!("{subject} is being promoted, and is not done ({state}).");
+        return Some(finding(Urgency::Now, summary, "Neither site may take writes now.", resource, &state, "promote"));
+    }
+    let impact = format!("If the source is lost now, so are its records of the last {}.", age_text(lag));
+    Some(finding(Urgency::Soon, summary(&subject, &state, lag, LAG_MAX)?, &impact, resource, &state, "status"))
+}
+
+/// `None` if all is well.
+fn summary(subject: &str, state: &State, lag: Duration, lag_max: Duration) -> Option<String> {
+    match state {
+        State::Running | State::Starting if lag <= lag_max => None,
+        State::Running | State::Starting => Some(format!("{subject} lags by {}.", age_text(lag))),
+        _ => Some(format!("{subject} lags by {}, and is not running ({state}).", age_text(lag))),
+    }
+}
+
+fn finding(urgency: Urgency, summary: String, impact: &str, resource: &Resource, state: &State, verb: &str) -> Finding {
+    let mut steps = Vec::from_iter(state.advice(resource).map(Step::manual));
+    steps.push(Step::run("To follow it:", format!("braid {} {verb} {}", resource.kind, resource.name)));
+    Finding::new(urgency, summary, impact.to_owned(), steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_is_a_finding_also_while_the_worker_reports_no_problem() {
+        let summary = |state, lag_s| summary("Mirror dr", &state, Duration::from_secs(lag_s), LAG_MAX);
+        assert_eq!(summary(State::Running, 60), None);
+        assert!(summary(State::Running, 61).is_some_and(|text| text.starts_with("Mirror dr lags by 1")));
+        assert!(summary(State::NoWorker, 1).is_some_and(|text| text.ends_with("(no worker runs it).")));
+    }
+}

@@ -1,0 +1,140 @@
+//! `braid backup restore-stream`: one stream of a backup becomes a new stream of a running cluster.
+//!
+//! ```text
+//!  backup ─▶ a temporary cluster in this process ─▶ mirror ─▶ planned promotion ─▶ the stream takes writes
+//! ```
+//! So the stream gets what a whole restore gives it: the same sequence numbers, new shards for new records, and its producers' numbers
+//! and consumers' positions.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_admin::text::counted;
+use braid_client::{Client, StreamSettings};
+use braid_mirror::{Options, Site, StreamCopy, TransferMemory, promote_by_force};
+use braid_stream::StreamName;
+use serde_json::json;
+
+use super::Location;
+use super::scratch::{FormerSettings, Scratch};
+use crate::commands::mirror::failure;
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+use crate::interrupt::unless_interrupted;
+use crate::output::{Format, print_result, waiting};
+use crate::units::time::parse_duration;
+
+const MEMORY_BYTES: u64 = 128 << 20;
+const POLL: Duration = Duration::from_millis(100);
+
+/// Restore one stream of a backup into the running cluster
+///
+/// Its records keep their sequence numbers, and new ones go to new shards. Its schema, producers' numbers and consumer groups
+/// come along; tags and policies don't. The backup is unpacked on this machine first, which takes as much disk as it has.
+///
+/// Examples:
+///   braid backup restore-stream /mnt/backups orders
+///   braid backup restore-stream /mnt/backups orders --as orders-monday --backup NAME
+#[derive(clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct Args {
+    #[command(flatten)]
+    location: Location,
+    /// The stream's name in the backup
+    stream: String,
+    /// Its new name. No stream of that name may exist [default: the same]
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// The backup's name [default: the newest one]
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+    /// Its retention. Older records are not restored [default: the old one, extended by the backup's age]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    retention: Option<Duration>,
+    /// The old cluster's cluster_key, if the stream is encrypted
+    #[arg(long, value_name = "FILE")]
+    cluster_key: Option<PathBuf>,
+    /// Where to unpack the backup [default: the system's temporary directory]
+    #[arg(long, value_name = "DIRECTORY")]
+    scratch: Option<PathBuf>,
+}
+
+pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let name = StreamName::parse(&args.stream).map_err(|error| Failure::usage(format!("STREAM: {error}")))?;
+    let new_name = args.new_name.as_ref().unwrap_or(&args.stream);
+    let client = endpoints.connect().await?;
+    if Site::new(&client, new_name).find().await.map_err(failure)?.is_some() {
+        let exists = Failure::new(Exit::Refused, format!("stream {new_name} exists"));
+        return Err(exists.hint("Delete it, or give the restored one another name with --as."));
+    }
+    let store = args.location.open()?;
+    let backup = store.open(args.backup.as_deref()).await?;
+    let catalog = store.catalog(&backup).await?;
+    let Some(stream) = catalog.stream(&name) else {
+        return Err(Failure::new(Exit::NotFound, format!("backup {} has no stream {name}", backup.name())));
+    };
+    if catalog.stream_key(stream.id, catalog.current_key(stream.id).unwrap_or(0)).is_some()
+        && args.cluster_key.is_none()
+    {
+        return Err(Failure::usage(format!(
+            "stream {name} is encrypted: give the old cluster's key with --cluster-key"
+        )));
+    }
+
+    let former = FormerSettings {
+        cluster_key: args.cluster_key.as_deref(),
+        owner: name.namespace().and_then(|namespace| namespace.split_once('.')),
+    };
+    let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
+    let started = unless_interrupted(Box::pin(Scratch::start(&store, &backup, &parent, former)));
+    let scratch = waiting("unpacking the backup".into(), started).await?;
+    let copied = unless_interrupted(Box::pin(copy(&scratch.client, &args, &client, new_name)));
+    let copied = waiting("copying the stream".into(), copied).await;
+    let removed = scratch.remove().await;
+    let left = |failure: Failure| {
+        failure.hint(format!("If a part of stream {new_name} was left, delete it before you try again."))
+    };
+    let records = copied.map_err(left)?;
+    let line = format!("Restored stream {new_name} from {}: {}.", backup.name(), counted(records, "record"));
+    print_result(format, &line, json!({ "stream": new_name, "backup": backup.name(), "records": records }))?;
+    removed
+}
+
+/// Returns the number of records.
+async fn copy(scratch: &Client, args: &Args, client: &Client, new_name: &str) -> Result<u64, Failure> {
+    scratch.finalize_upgrade().await?;
+    let source = Site::new(scratch, &args.stream);
+    // The backup may be one of a second site.
+    promote_by_force(&source).await.map_err(failure)?;
+    if let Some(retention) = args.retention {
+        let mut settings = StreamSettings::default();
+        settings.retention = Some(retention);
+        scratch.stream(&args.stream).update(settings).await?;
+        source.active().await.map_err(failure)?;
+    }
+
+    let target = Site::new(client, new_name);
+    let options = Options {
+        kcl_applications: Vec::new(),
+        accepted_gaps_ms: 0,
+        promoted_term: None,
+        own_cluster: None,
+        memory: Arc::new(TransferMemory::new(MEMORY_BYTES)),
+    };
+    let created = StreamCopy::new(source.clone(), target.clone(), options.clone()).create().await;
+    let promoted_term = Some(created.map_err(failure)?.term);
+    let copy = StreamCopy::new(source, target, Options { promoted_term, ..options });
+    let problem = async {
+        loop {
+            match copy.status().problem {
+                Some(problem) => return failure(problem),
+                None => tokio::time::sleep(POLL).await,
+            }
+        }
+    };
+    tokio::select! {
+        () = copy.run() => Ok(copy.status().records),
+        failure = problem => Err(failure),
+    }
+}

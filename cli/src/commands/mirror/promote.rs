@@ -1,0 +1,206 @@
+//! `braid mirror promote`. A worker carries out a planned promotion; this program carries out a forced one.
+//!
+//! Invariant: a planned promotion is stored only for a mirror that is keeping up. Otherwise it would fence the source at some
+//! later time, when nobody expects it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use braid_admin::mirrors::{MirrorStatus, StreamRole};
+use braid_admin::resources::State;
+use braid_admin::text::{age_text, counted};
+use braid_client::{Secrets, ShardId};
+use braid_mirror::{Site, promote_by_force};
+use braid_pipeline::{Mirror, Promotion};
+use braid_stream::ShardState;
+use futures_util::future::try_join_all;
+use serde_json::json;
+
+use super::failure;
+use crate::commands::resource::Admin;
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, note, print_json, print_result, print_table, print_warning, table, waiting};
+use crate::units::time::utc;
+
+const LAG_MAX: Duration = Duration::from_secs(30);
+const PROMOTED_WITHIN: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Let the mirror's streams take writes
+///
+/// Without --force, the source becomes read-only, the last records are copied, and the same shards continue here. Nothing
+/// is lost, and the source can then mirror this site without a copy.
+///
+/// With --force, the source is not needed. Its records that were not copied are lost here. The mirrored shards close,
+/// and new ones continue them. Stop all writers to the source first: it is not fenced.
+///
+/// Examples:
+///   braid mirror promote dr
+///   braid mirror promote dr --force
+#[derive(clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct Args {
+    /// Its name
+    #[arg(required_unless_present = "stream")]
+    name: Option<String>,
+    /// Don't wait for the source
+    #[arg(long)]
+    force: bool,
+    /// Instead of a mirror's streams, promote this read-only stream: a fenced one, or one whose mirror is deleted
+    #[arg(long, value_name = "STREAM", requires = "force", conflicts_with = "name")]
+    stream: Vec<String>,
+}
+
+/// A mirrored shard that a forced promotion has closed.
+struct ClosedShard {
+    stream: String,
+    shard: ShardId,
+    records: u64,
+    /// It has every record that the source had acknowledged before this time.
+    complete_ms: Option<u64>,
+}
+
+pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<(), Failure> {
+    let Some(name) = name else {
+        for name in &stream {
+            if Site::new(&admin.client, name).describe().await.map_err(failure)?.mirror.is_none() {
+                return Err(Failure::new(Exit::Refused, format!("stream {name} takes writes already")));
+            }
+        }
+        return force_streams(admin, &stream, 0, &[]).await;
+    };
+    let status = MirrorStatus::fetch(&admin.client, admin.fetch(&name).await?).await?;
+    if status.is_promoted() {
+        let json = json!({ "name": name, "promoted": true, "changed": false });
+        return Ok(print_result(admin.format, &format!("Mirror {name} is promoted already."), json)?);
+    }
+    if !force {
+        check_ready(&status)?;
+    }
+    let promotion = match &status.spec.promotion {
+        Some(begun) => Promotion { forced: force, ..begun.clone() },
+        None => Promotion { terms: terms(&status)?, forced: force },
+    };
+    if status.spec.promotion.as_ref() != Some(&promotion) {
+        let spec = Mirror { promotion: Some(promotion), ..status.spec.clone() };
+        admin.replace(&status.resource, &spec, Secrets::new()).await?;
+    }
+    let status = MirrorStatus::fetch(&admin.client, admin.fetch(&name).await?).await?;
+    if force {
+        let streams = Vec::from_iter(status.unpromoted().into_iter().cloned());
+        return force_streams(admin, &streams, status.progress.complete_ms, &status.progress.readers_ahead).await;
+    }
+    waiting("waiting for the last records".into(), until_promoted(admin, &name)).await?;
+    let streams = counted(status.spec.promotion.map_or(0, |promotion| promotion.terms.len() as u64), "stream");
+    let line = format!("Promoted mirror {name}: {streams} now taking writes here, with no record lost.");
+    print_result(admin.format, &line, json!({ "name": name, "promoted": true, "forced": false }))?;
+    note(
+        admin.format,
+        "Point producers and consumers here. The source is read-only; a mirror there continues without a copy.",
+    );
+    Ok(())
+}
+
+fn check_ready(status: &MirrorStatus) -> Result<(), Failure> {
+    let lag = status.lag().unwrap_or_default();
+    let why = match &status.spec.promotion {
+        Some(promotion) if promotion.forced => "its forced promotion has begun".to_owned(),
+        Some(_) => return Ok(()),
+        None if status.state != State::Running => format!("it is not running ({})", status.state),
+        None if status.progress.complete_ms == 0 => "it has not copied all its streams yet".to_owned(),
+        None if lag > LAG_MAX => format!("it lags by {}", age_text(lag)),
+        None => return Ok(()),
+    };
+    let name = &status.resource.name;
+    let hint = format!("If the source is lost for good: braid mirror promote {name} --force");
+    Err(Failure::new(Exit::Refused, format!("mirror {name} can't be promoted without a loss now: {why}")).hint(hint))
+}
+
+fn terms(status: &MirrorStatus) -> Result<BTreeMap<String, u64>, Failure> {
+    let term = |(name, role): (&String, &StreamRole)| match role {
+        StreamRole::Mirror { term } => Some((name.rsplit('/').next()?.to_owned(), *term)),
+        _ => None,
+    };
+    let terms: BTreeMap<String, u64> = status.streams.iter().filter_map(term).collect();
+    if terms.is_empty() {
+        return Err(Failure::new(Exit::Refused, format!("mirror {} has no stream to promote", status.resource.name)));
+    }
+    Ok(terms)
+}
+
+async fn until_promoted(admin: &Admin, name: &str) -> Result<(), Failure> {
+    let began = Instant::now();
+    loop {
+        let status = MirrorStatus::fetch(&admin.client, admin.fetch(name).await?).await?;
+        if status.spec.promotion.as_ref().is_some_and(|promotion| promotion.forced) {
+            return Err(Failure::failed(format!("somebody has forced the promotion of mirror {name}")));
+        }
+        if status.is_promoted() {
+            return Ok(());
+        }
+        if began.elapsed() > PROMOTED_WITHIN {
+            let message = format!("the promotion goes on, and the source may be read-only already ({})", status.state);
+            let hint = "Repeat the command to keep waiting. With --force, it ends without the source.";
+            return Err(Failure::new(Exit::Unknown, message).hint(hint));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// `complete_ms` and `readers_ahead` are from the worker's last report.
+async fn force_streams(
+    admin: &Admin,
+    streams: &[String],
+    complete_ms: u64,
+    readers_ahead: &[String],
+) -> Result<(), Failure> {
+    let promoted = try_join_all(streams.iter().map(|stream| force_stream(admin, stream, complete_ms)));
+    let closed = Vec::from_iter(waiting("closing the mirrored shards".into(), promoted).await?.into_iter().flatten());
+    if admin.format == Format::Json {
+        let shard_json = |closed: &ClosedShard| {
+            let ClosedShard { stream, shard, records, complete_ms } = closed;
+            json!({ "stream": stream, "shard": shard.to_string(), "records": records, "complete_ms": complete_ms })
+        };
+        let shards = Vec::from_iter(closed.iter().map(shard_json));
+        return Ok(print_json(
+            &json!({ "promoted": true, "forced": true, "shards": shards, "readers_ahead": readers_ahead }),
+        )?);
+    }
+    let mut rows = table(&["stream", "shard", "records", "complete up to"]);
+    for ClosedShard { stream, shard, records, complete_ms } in closed {
+        rows.add_row([stream, shard.to_string(), records.to_string(), complete_ms.map_or("unknown".to_owned(), utc)]);
+    }
+    print_table(&rows)?;
+    for reader in readers_ahead {
+        print_warning(&format!("{reader} had read records that this site lacks"), admin.format);
+    }
+    note(
+        admin.format,
+        "These streams take writes now, in new shards. The source's later records are not here, although consumers may have \
+         processed them. When the source is back, run `braid mirror fence` there first.",
+    );
+    Ok(())
+}
+
+async fn force_stream(admin: &Admin, stream: &str, complete_ms: u64) -> Result<Vec<ClosedShard>, Failure> {
+    let site = Site::new(&admin.client, stream);
+    let promoted = promote_by_force(&site).await.map_err(failure)?;
+    let ends = site.ends(&promoted).await.map_err(failure)?;
+    let is_mirrored = |index: &u32| *index < promoted.first_own_shard;
+    let mut closed = Vec::new();
+    for (index, shard) in promoted.shards.iter().filter(|(index, _)| is_mirrored(index)) {
+        let ShardState::Closed { children, .. } = &shard.state else { continue };
+        if !children.iter().any(is_mirrored) {
+            let end = ends[index];
+            let last_ms = (end.trimmed < end.next).then_some(end.last_time_ms);
+            let complete_ms = last_ms.max((complete_ms > 0).then_some(complete_ms));
+            closed.push(ClosedShard {
+                stream: stream.to_owned(),
+                shard: ShardId(*index),
+                records: end.next.0,
+                complete_ms,
+            });
+        }
+    }
+    Ok(closed)
+}

@@ -1,0 +1,294 @@
+//! A node's part in [mirroring](braid_stream::mirror): as the source it is read, and as the target it is written.
+//!
+//! ```text
+//!  worker ─▶ any node ─┬─▶ the catalog: shards, settings, which site takes writes
+//!                      ├─▶ the leaders of the shards' groups (`parts.rs`): slices, ends, producers
+//!                      └─▶ the homes of consumer groups and of KCL's tables (`positions.rs`)
+//! ```
+//! Invariant: only a stream that is a mirror is written. A node never calls the other cluster.
+
+mod parts;
+mod positions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use braid_stream::catalog::{Catalog, ChangeMirror, MirrorChange, MirrorError, MirroredStep, Stream};
+use braid_stream::catalog_command::AttributeChange;
+use braid_stream::ids::{GroupId, Offset};
+use braid_stream::limits::BATCH_BYTES_MAX;
+use braid_stream::mirror::calls::{
+    Description, MirroredSlice, ReadCall, Reply, Request, ShardEnd, SwitchCall, TRANSFER_BYTES_MAX, WriteCall,
+};
+use braid_stream::mirror::{Identity, MirrorCommand};
+use braid_stream::name::StreamName;
+use braid_stream::{CatalogCommand, Level};
+use futures_util::future::try_join_all;
+
+use super::access::{AccessControl, Target};
+use super::cluster::{Cluster, no_shard};
+use super::group_readers::GroupReaders;
+use super::groups::ConsumerGroups;
+use super::streams::Streams;
+use super::tables::Tables;
+use super::write::Writes;
+use crate::call::{Call, Error, Freshness, MirrorPart, Reason};
+use crate::memory::Memory;
+use crate::routing::StreamRoutes;
+
+/// Serves the calls of the workers that mirror streams.
+pub struct Mirrors {
+    cluster: Arc<Cluster>,
+    access: Arc<AccessControl>,
+    streams: Arc<Streams>,
+    writes: Arc<Writes>,
+    readers: Arc<GroupReaders>,
+    consumer_groups: Arc<ConsumerGroups>,
+    tables: Arc<Tables>,
+    memory: Memory,
+}
+
+impl Mirrors {
+    #[expect(clippy::too_many_arguments, reason = "they are the parts that it may use")]
+    pub fn new(
+        cluster: Arc<Cluster>,
+        access: Arc<AccessControl>,
+        streams: Arc<Streams>,
+        writes: Arc<Writes>,
+        readers: Arc<GroupReaders>,
+        consumer_groups: Arc<ConsumerGroups>,
+        tables: Arc<Tables>,
+        memory: Memory,
+    ) -> Mirrors {
+        Mirrors { cluster, access, streams, writes, readers, consumer_groups, tables, memory }
+    }
+
+    /// No read counts against the shards' limits, so a mirror that catches up throttles no consumer.
+    pub async fn read(&self, call: &Call, name: &StreamName, request: Request<ReadCall>) -> Result<Reply, Error> {
+        self.cluster.in_force(Level::MIRRORS).await?;
+        self.authorize(call, name, &["braid:ReadMirror"])?;
+        // A description decides what the worker does next. Slices must not wait for the catalog's leader.
+        let is_description = matches!(request.call, ReadCall::Describe { .. });
+        let freshness = if is_description { Freshness::Fresh } else { Freshness::Known };
+        let routes = self.find(call, name, request.stream, freshness).await?;
+        match request.call {
+            ReadCall::Describe { known_revision } => self.cluster.catalog()?.state(|catalog| {
+                if known_revision == Some(catalog.revision()) {
+                    return Ok(Reply::Done);
+                }
+                let stream = catalog.stream_by_id(routes.stream.id).ok_or_else(|| namesake(name))?;
+                Ok(Reply::Description(Box::new(describe(catalog, stream))))
+            }),
+            ReadCall::Ends => self.ends(call, &routes).await.map(Reply::Ends),
+            ReadCall::Slices { from, bytes_max } => {
+                self.authorize(call, name, &["kinesis:GetRecords"])?;
+                self.read_slices(call, &routes, from, bytes_max.min(TRANSFER_BYTES_MAX)).await
+            }
+            ReadCall::Producers { group, from } => self.ask(call, group, &routes, MirrorPart::Producers(from)).await,
+            ReadCall::ConsumerGroups => self.read_consumer_groups(call, name).await,
+            ReadCall::KclLeases { application } => self.read_kcl_leases(call, name, &application).await,
+        }
+    }
+
+    pub async fn write(&self, call: &Call, name: &StreamName, request: Request<WriteCall>) -> Result<(), Error> {
+        self.cluster.in_force(Level::MIRRORS).await?;
+        self.authorize(call, name, &["braid:WriteMirror", "kinesis:PutRecords"])?;
+        if let WriteCall::Create(seed) = request.call {
+            self.authorize(call, name, &["kinesis:CreateStream"])?;
+            self.streams.check_region(call, name).await?;
+            return self.change(call, MirrorChange::Create { name: name.clone(), seed }).await;
+        }
+        // The log refuses a late slice. Only this check keeps a late position from a promoted stream.
+        let is_append = matches!(request.call, WriteCall::Append { .. });
+        let freshness = if is_append { Freshness::Known } else { Freshness::Fresh };
+        let routes = &self.find(call, name, request.stream, freshness).await?;
+        let stream = routes.stream.id;
+        if self.cluster.in_catalog(|catalog| catalog.mirror(stream).is_none_or(|mirror| mirror.source.is_none())) {
+            return Err(Error::new(Reason::NotPossible, MirrorError::NotFollowing.to_string()));
+        }
+        match request.call {
+            WriteCall::Create(_) => unreachable!("it is served above"),
+            WriteCall::Settings(settings) => self.change(call, MirrorChange::Settings { stream, settings }).await,
+            WriteCall::Encrypt(key_id) => {
+                let change = AttributeChange::Encryption { key: Some(key_id) };
+                self.streams.change_attributes(call, name, change).await.map(drop)
+            }
+            WriteCall::Reshard { first_child, steps } => {
+                check_complete(&steps, &self.ends(call, routes).await?)?;
+                self.change(call, MirrorChange::Reshard { stream, first_child, steps }).await
+            }
+            WriteCall::Append { slices, needs_key } => self.append(call, routes, slices, needs_key).await,
+            WriteCall::Skip(skip) => {
+                let part = MirrorPart::Change(MirrorCommand::Skip(stream, skip));
+                self.ask(call, home(routes, skip.shard)?, routes, part).await.map(drop)
+            }
+            WriteCall::Producers(producers) => {
+                let part = MirrorPart::Change(MirrorCommand::AdoptProducers(stream, producers));
+                let open = routes.map.routes().iter().map(|route| (route.group, part.clone()));
+                self.ask_all(call, routes, BTreeMap::from_iter(open)).await.map(drop)
+            }
+            WriteCall::ConsumerGroup(group) => self.write_consumer_group(call, name, group).await,
+            WriteCall::KclLeases { application, leases } => {
+                self.write_kcl_leases(call, name, &application, leases).await
+            }
+        }
+    }
+
+    /// Returns once the catalog has the change. It is complete when the stream is ACTIVE again.
+    pub async fn switch(&self, call: &Call, name: &StreamName, request: Request<SwitchCall>) -> Result<(), Error> {
+        self.cluster.in_force(Level::MIRRORS).await?;
+        self.authorize(call, name, &["braid:SwitchMirror"])?;
+        let stream = self.find(call, name, request.stream, Freshness::Fresh).await?.stream.id;
+        let change = match request.call {
+            SwitchCall::Fence { successor, seen_revision } => MirrorChange::Fence { stream, successor, seen_revision },
+            SwitchCall::Promote { term, is_forced } => MirrorChange::Promote { stream, term, is_forced },
+        };
+        self.change(call, change).await
+    }
+
+    fn authorize(&self, call: &Call, stream: &StreamName, actions: &[&str]) -> Result<(), Error> {
+        self.access.authorize_mirroring(call, stream, actions, &Target::Stream(stream.clone()))
+    }
+
+    async fn find(
+        &self,
+        call: &Call,
+        name: &StreamName,
+        expected: Option<Identity>,
+        freshness: Freshness,
+    ) -> Result<Arc<StreamRoutes>, Error> {
+        let routes = self.cluster.stream(call, name, freshness).await?;
+        let found = self.cluster.catalog()?.state(|catalog| identity(catalog, &routes.stream));
+        if expected.is_some_and(|expected| expected != found) {
+            return Err(namesake(name));
+        }
+        Ok(routes)
+    }
+
+    async fn change(&self, call: &Call, change: MirrorChange) -> Result<(), Error> {
+        let command = CatalogCommand::ChangeMirror(ChangeMirror { at_ms: self.cluster.agreed_ms()?, change });
+        self.cluster.at_catalog(call, command).await
+    }
+
+    /// Leaves out a shard that is on its way to another group.
+    async fn ends(&self, call: &Call, routes: &StreamRoutes) -> Result<BTreeMap<u32, ShardEnd>, Error> {
+        let parts = routes.stream.groups().into_iter().map(|group| (group, MirrorPart::Ends)).collect();
+        let mut all = BTreeMap::new();
+        for reply in self.ask_all(call, routes, parts).await? {
+            if let Reply::Ends(ends) = reply {
+                all.extend(ends);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn read_slices(
+        &self,
+        call: &Call,
+        routes: &StreamRoutes,
+        from: Vec<(u32, Offset)>,
+        bytes_max: u64,
+    ) -> Result<Reply, Error> {
+        let by_home = by_home(routes, from)?;
+        let share = bytes_max / by_home.len().max(1) as u64;
+        let parts = by_home.into_iter().map(|(group, from)| (group, MirrorPart::Slices { from, bytes_max: share }));
+        let mut shards = Vec::new();
+        for reply in self.ask_all(call, routes, parts.collect()).await? {
+            if let Reply::Slices(part) = reply {
+                shards.extend(part);
+            }
+        }
+        // Each group returns at least one slice, however large. Together they must still fit into a message.
+        let mut bytes = 0;
+        for shard in &mut shards {
+            let fits = |slice: &&MirroredSlice| {
+                let is_first = bytes == 0;
+                bytes += slice.size();
+                is_first || bytes <= TRANSFER_BYTES_MAX
+            };
+            let kept = shard.slices.iter().take_while(fits).count();
+            shard.slices.truncate(kept);
+        }
+        let sent = shards.iter().flat_map(|shard| &shard.slices).map(|slice| slice.records.len() as u64).sum();
+        call.hold(&self.memory, sent)?;
+        Ok(Reply::Slices(shards))
+    }
+
+    async fn append(
+        &self,
+        call: &Call,
+        routes: &StreamRoutes,
+        slices: Vec<(u32, MirroredSlice)>,
+        needs_key: bool,
+    ) -> Result<(), Error> {
+        let bytes: u64 = slices.iter().map(|(_, slice)| slice.size()).sum();
+        if bytes > BATCH_BYTES_MAX {
+            return Err(Error::invalid("slices", format!("they have {bytes} bytes; the limit is {BATCH_BYTES_MAX}")));
+        }
+        self.writes.check_storage_quota(call, &routes.stream)?;
+        let by_home = by_home(routes, slices)?.into_iter();
+        let parts = by_home.map(|(group, slices)| (group, MirrorPart::Append { slices, needs_key }));
+        self.ask_all(call, routes, parts.collect()).await.map(drop)
+    }
+
+    async fn ask_all(
+        &self,
+        call: &Call,
+        routes: &StreamRoutes,
+        parts: BTreeMap<GroupId, MirrorPart>,
+    ) -> Result<Vec<Reply>, Error> {
+        try_join_all(parts.into_iter().map(|(group, part)| self.ask(call, group, routes, part))).await
+    }
+}
+
+fn identity(catalog: &Catalog, stream: &Stream) -> Identity {
+    Identity { cluster: catalog.cluster().expect("a catalog with a stream has a cluster").id, stream: stream.id }
+}
+
+fn describe(catalog: &Catalog, stream: &Stream) -> Description {
+    let mut managed = catalog.resources().values().flat_map(|resource| resource.managed_streams());
+    Description {
+        identity: identity(catalog, stream),
+        revision: catalog.revision(),
+        status: stream.status,
+        mode: stream.mode,
+        created_ms: stream.created_ms,
+        settings: catalog.followed_settings(stream.id).expect("the stream is in this catalog"),
+        is_compressed: catalog.is_compressed(stream.id),
+        key_id: catalog.current_key(stream.id).and(catalog.attributes(stream.id).encryption_key.clone()),
+        is_managed: managed.any(|used| used.id == stream.id),
+        shards: stream.shards.clone(),
+        next_child: catalog.to_come(stream.id).first().copied().unwrap_or(stream.next_shard),
+        mirror: catalog.mirror(stream.id).copied(),
+        is_promoting: catalog.is_promoting(stream.id),
+        first_own_shard: catalog.first_own_shard(stream.id),
+    }
+}
+
+/// A closed shard takes no more records, so it must have all of its source's.
+fn check_complete(steps: &[MirroredStep], ends: &BTreeMap<u32, ShardEnd>) -> Result<(), Error> {
+    for parent in steps.iter().flat_map(|step| &step.parents) {
+        if ends.get(&parent.shard).is_none_or(|end| end.next.previous() != parent.last) {
+            let why = format!("shard {} of the mirror does not end where its source does", parent.shard);
+            return Err(Error::new(Reason::NotPossible, why));
+        }
+    }
+    Ok(())
+}
+
+fn home(routes: &StreamRoutes, index: u32) -> Result<GroupId, Error> {
+    routes.stream.shards.get(&index).map(|shard| shard.group).ok_or_else(|| no_shard(routes, index))
+}
+
+/// Keeps the order within each group.
+fn by_home<T>(routes: &StreamRoutes, items: Vec<(u32, T)>) -> Result<BTreeMap<GroupId, Vec<(u32, T)>>, Error> {
+    let mut by_home: BTreeMap<GroupId, Vec<(u32, T)>> = BTreeMap::new();
+    for (index, item) in items {
+        by_home.entry(home(routes, index)?).or_default().push((index, item));
+    }
+    Ok(by_home)
+}
+
+fn namesake(name: &StreamName) -> Error {
+    Error::new(Reason::StreamNotFound, format!("stream {name} was deleted, created again or restored"))
+}

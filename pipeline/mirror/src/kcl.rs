@@ -1,0 +1,117 @@
+//! Turns the leases of a KCL application at the source into those that it needs at the mirror. Pure.
+//!
+//! KCL deletes a finished shard's lease once its children have theirs. A mirror that has yet to open those children needs it back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use braid_stream::SequenceNumber;
+use braid_stream::mirror::calls::KclLease;
+
+use crate::lineage::{self, Shards};
+use crate::positions::MirroredShards;
+
+const SHARD_END: &str = "SHARD_END";
+const TRIM_HORIZON: &str = "TRIM_HORIZON";
+
+pub type Leases = BTreeMap<u32, KclLease>;
+
+/// The leases for the mirror, and whether the application has read further. `None` if a checkpoint is another stream's.
+pub fn clamp(leases: &Leases, source: &Shards, mirrored: &MirroredShards<'_>) -> Option<(Leases, bool)> {
+    let finished = ancestors(leases, source);
+    let mut wanted = Leases::new();
+    let mut is_ahead = false;
+    for (&index, shard) in mirrored.shards {
+        let is_within = match leases.get(&index) {
+            None if shard.is_open() && finished.contains(&index) => false,
+            None => continue,
+            Some(lease) if lease.checkpoint == SHARD_END => !shard.is_open(),
+            Some(lease) => match SequenceNumber::parse(&lease.checkpoint) {
+                Ok(number) if (number.shard_index, number.created_s) == (index, shard.created_s) => {
+                    mirrored.has(&number)
+                }
+                Ok(_) => return None,
+                // A word such as LATEST, where the application has no checkpoint yet.
+                Err(_) => true,
+            },
+        };
+        let at_end = || KclLease {
+            checkpoint: mirrored.last_number(index).map_or(TRIM_HORIZON.to_owned(), |last| last.to_string()),
+            sub_sequence: 0,
+            parents: lineage::parents(shard).collect(),
+            children: BTreeSet::new(),
+            range: Some(shard.range),
+        };
+        wanted.insert(index, if is_within { leases[&index].clone() } else { at_end() });
+        is_ahead |= !is_within;
+    }
+    Some((wanted, is_ahead))
+}
+
+/// The shards with a descendant that has a lease.
+fn ancestors(leases: &Leases, source: &Shards) -> BTreeSet<u32> {
+    let parents = |index: &u32| source.get(index).into_iter().flat_map(lineage::parents);
+    let named = leases.values().flat_map(|lease| lease.parents.iter().copied());
+    let mut pending = Vec::from_iter(leases.keys().flat_map(parents).chain(named));
+    let mut ancestors = BTreeSet::new();
+    while let Some(index) = pending.pop() {
+        if ancestors.insert(index) {
+            pending.extend(parents(&index));
+        }
+    }
+    ancestors
+}
+
+/// What to write to a table that has the `known` leases. `None` deletes one.
+pub fn changes(known: &Leases, wanted: Leases) -> BTreeMap<u32, Option<KclLease>> {
+    let deleted = Vec::from_iter(known.keys().filter(|shard| !wanted.contains_key(shard)).map(|shard| (*shard, None)));
+    let changed = wanted.into_iter().filter(|(shard, lease)| known.get(shard) != Some(lease));
+    changed.map(|(shard, lease)| (shard, Some(lease))).chain(deleted).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lineage::tests::{family, mirrored};
+    use crate::positions::tests::{ends, number};
+
+    fn clamped(open: &[u32], checkpoints: &[(u32, String)]) -> Option<(Vec<(u32, String)>, bool)> {
+        let lease = |checkpoint: &String| KclLease {
+            checkpoint: checkpoint.clone(),
+            sub_sequence: 3,
+            parents: BTreeSet::new(),
+            children: BTreeSet::new(),
+            range: None,
+        };
+        let leases = checkpoints.iter().map(|(shard, checkpoint)| (*shard, lease(checkpoint))).collect();
+        let shards = mirrored(open);
+        let (wanted, is_ahead) = clamp(&leases, &family(), &MirroredShards { shards: &shards, ends: &ends(&shards) })?;
+        Some((wanted.into_iter().map(|(shard, lease)| (shard, lease.checkpoint)).collect(), is_ahead))
+    }
+
+    fn at(shard: u32, offset: u64) -> (u32, String) {
+        (shard, number(shard, offset).to_string())
+    }
+
+    #[test]
+    fn checkpoints_within_the_mirror_stay() {
+        let checkpoints = [(0, SHARD_END.to_owned()), at(1, 4), (2, TRIM_HORIZON.to_owned())];
+        assert_eq!(clamped(&[1, 2], &checkpoints), Some((checkpoints.to_vec(), false)));
+    }
+
+    #[test]
+    fn a_shard_that_is_open_at_the_mirror_has_not_ended() {
+        assert_eq!(clamped(&[1, 2], &[(1, SHARD_END.to_owned()), at(2, 7)]), Some((vec![at(1, 4), at(2, 4)], true)));
+    }
+
+    #[test]
+    fn a_deleted_lease_comes_back_while_the_mirror_lacks_its_descendants() {
+        assert_eq!(clamped(&[0], &[at(3, 1)]), Some((vec![at(0, 4)], true)));
+        assert_eq!(clamped(&[3], &[at(3, 1)]), Some((vec![at(3, 1)], false)));
+    }
+
+    #[test]
+    fn the_checkpoint_of_another_stream_is_refused() {
+        let foreign = SequenceNumber { created_s: 77, ..number(0, 1) };
+        assert_eq!(clamped(&[0], &[(0, foreign.to_string())]), None);
+    }
+}

@@ -1,0 +1,173 @@
+//! Copies one Kinesis shard, with a producer of its own.
+
+use std::time::Duration;
+
+use braid_client::{Metadata, Producer, ProducerOptions, PutRecord};
+use braid_env::time::wall_ms;
+use braid_pipeline::{Counts, KINESIS_GAP, KinesisShard};
+use braid_stream::HashKey;
+use braid_stream::limits::GET_BYTES_MAX;
+use tokio::time::{Instant, sleep_until};
+
+use super::api::{Page, Record, Shard};
+use super::position::{self, Gap, Start};
+use super::{Session, accept_loss_hint};
+use crate::stall::Stall;
+
+/// Kinesis allows five reads of a shard per second, which its other consumers share.
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Kinesis may show a record some time after its arrival.
+const VISIBLE_WITHIN_S: u64 = 5;
+
+struct ShardCopy<'a> {
+    session: &'a Session<'a>,
+    id: u64,
+    shard: &'a Shard,
+    producer: Producer,
+    /// The number of the iterator's next record. `None` until a new iterator has shown where it begins.
+    next_number: Option<u64>,
+}
+
+/// Returns when the shard is closed, and all its records are stored.
+pub async fn copy(session: &Session<'_>, id: u64, shard: &Shard) -> Result<(), Stall> {
+    let candidate = session.source.candidate;
+    let name = format!("kinesis.{}.{}.{id}", candidate.resource.uid, session.progress().created_s);
+    let options = ProducerOptions::default().exactly_once(name);
+    let producer = candidate.client.stream(&candidate.resource.source).producer(options).await?;
+    ShardCopy { session, id, shard, producer, next_number: None }.run().await
+}
+
+impl ShardCopy<'_> {
+    async fn run(&mut self) -> Result<(), Stall> {
+        let source = self.session.source;
+        let mut iterator = self.new_iterator().await?;
+        loop {
+            let began = Instant::now();
+            let reserved = source.candidate.context.worker.transfers.reserve(GET_BYTES_MAX).await;
+            let asked_s = wall_ms() / 1_000;
+            let Some(page) = source.api.records(&iterator).await? else {
+                drop(reserved);
+                sleep_until(began + BUSY_PAUSE).await;
+                iterator = self.new_iterator().await?;
+                continue;
+            };
+            let is_idle = is_at_tip(&page);
+            let next = page.next_shard_iterator.clone();
+            self.write(page, asked_s).await?;
+            drop(reserved);
+            let Some(next) = next else {
+                self.update(|position| position.is_finished = true);
+                return Ok(());
+            };
+            iterator = next;
+            sleep_until(began + if is_idle { IDLE_PAUSE } else { BUSY_PAUSE }).await;
+        }
+    }
+
+    async fn new_iterator(&mut self) -> Result<String, Stall> {
+        self.next_number = None;
+        let sequence = self.update(|position| position.sequence.clone());
+        let anchor = (!sequence.is_empty()).then(|| position::unpack(&sequence));
+        self.session.source.api.iterator(&self.shard.shard_id, anchor).await
+    }
+
+    async fn write(&mut self, page: Page, asked_s: u64) -> Result<(), Stall> {
+        let is_at_tip = is_at_tip(&page);
+        let mut records = &page.records[..];
+        if self.next_number.is_none() && (is_at_tip || !records.is_empty()) {
+            records = &records[self.begin(records.first()).await?..];
+        } else if let Some(first) = records.first()
+            && self.update(|position| position.sequence.is_empty())
+        {
+            // The shard was empty so far, and gets its first anchor.
+            self.begin(Some(first)).await?;
+        }
+        let Some(first_number) = self.next_number else { return Ok(()) };
+        if let Some(last) = records.last() {
+            let mut puts =
+                Vec::from_iter(records.iter().zip(first_number..).map(|(record, number)| self.to_put(record, number)));
+            puts.retain(|put| !self.producer.has_stored(put));
+            self.producer.put_all(puts).await.map_err(braid_client::Error::from)?;
+
+            let count = records.len() as u64;
+            let stored = anchor(last, first_number + count - 1, true)?;
+            self.next_number = Some(first_number + count);
+            self.update(|position| *position = stored);
+            self.session.progress().records += count;
+            self.session.source.candidate.health.count(Counts { delivered: count, ..Counts::default() });
+        }
+        if is_at_tip {
+            self.update(|position| position.complete_s = position.complete_s.max(asked_s - VISIBLE_WITHIN_S));
+        }
+        Ok(())
+    }
+
+    /// Judges where a new iterator has begun. Returns how many of its records to leave out.
+    async fn begin(&mut self, first: Option<&Record>) -> Result<usize, Stall> {
+        let known = self.update(|position| position.clone());
+        let sequence = first.map(|record| anchor(record, 0, false)).transpose()?.map(|first| first.sequence);
+        let gap = |Gap| {
+            let shard = &self.shard.shard_id;
+            let hint = accept_loss_hint(self.session.source.candidate);
+            let after = position::unpack(&known.sequence);
+            Stall(format!(
+                "{KINESIS_GAP} Kinesis may have removed records of {shard} after sequence number {after:?}. {hint}"
+            ))
+        };
+        let number = match position::start(&known, sequence.as_deref(), self.session.horizon()).map_err(gap)? {
+            Start::AtStoredAnchor => {
+                self.next_number = Some(known.number + 1);
+                return Ok(1);
+            }
+            Start::At(number) => number,
+        };
+        self.next_number = Some(number);
+        // The oldest record changes as time passes. So a rerun needs an anchor, unless it will find this one again.
+        match first {
+            Some(first) if known.sequence.is_empty() || number != known.number + 1 => {
+                let anchor = anchor(first, number, false)?;
+                self.update(|position| *position = anchor);
+                self.session.store().await?;
+            }
+            Some(_) => {}
+            None => self.update(|position| *position = KinesisShard { number: number - 1, ..KinesisShard::default() }),
+        }
+        Ok(0)
+    }
+
+    fn to_put(&self, record: &Record, number: u64) -> PutRecord {
+        // Kinesis does not return an explicit hash key. Records that had one keep their order by sharing their shard's first key.
+        let range = self.shard.hash_key_range;
+        let is_by_key = range.contains(HashKey::of_partition_key(&record.partition_key));
+        let explicit = (!is_by_key).then(|| range.start());
+        let put = PutRecord::new(&record.partition_key, record.data.clone()).explicit_hash_key(explicit).number(number);
+        let arrival_ms = (record.approximate_arrival_timestamp * 1e3).round() as u64;
+        match Metadata::builder().producer_time_ms(arrival_ms).build() {
+            Ok(metadata) => put.with_metadata(metadata),
+            Err(_) => put,
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut KinesisShard) -> T) -> T {
+        change(self.session.progress().shards.entry(self.id).or_default())
+    }
+}
+
+/// An empty page alone means nothing: Kinesis returns some before a shard's first records.
+fn is_at_tip(page: &Page) -> bool {
+    page.next_shard_iterator.is_none()
+        || (page.records.is_empty() && page.millis_behind_latest.is_none_or(|ms| ms == 0.0))
+}
+
+fn anchor(record: &Record, number: u64, is_stored: bool) -> Result<KinesisShard, Stall> {
+    let sequence = position::pack(&record.sequence_number);
+    Ok(KinesisShard {
+        sequence: sequence.ok_or_else(|| Stall("Kinesis has returned a malformed sequence number".into()))?,
+        number,
+        is_stored,
+        complete_s: (record.approximate_arrival_timestamp as u64).max(1),
+        is_finished: false,
+    })
+}
