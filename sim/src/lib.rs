@@ -11,6 +11,7 @@ pub mod history;
 pub mod inspect;
 pub mod leaks;
 pub mod marks;
+mod mirrors;
 pub mod network;
 pub mod payload;
 pub mod plan;

@@ -68,7 +68,7 @@ struct Subject {
     /// Plant a bug. `cargo sim mutants --list` lists them.
     #[arg(long)]
     bug: Option<String>,
-    /// What to run: mixed, small, swarm, reference, idle, elastic, keyed, tiered, deliveries, or one kind of fault to run alone.
+    /// What to run: mixed, small, swarm, reference, idle, elastic, keyed, tiered, deliveries, mirrors, or one kind of fault to run alone.
     #[arg(long, default_value_t = Profile::Mixed)]
     profile: Profile,
     /// Run the corpus's plan for this bug, which is planted only with `--bug`.

@@ -18,6 +18,7 @@ pub use self::small::Feature;
 use crate::deliveries::DeliveryPlan;
 use crate::director::apply::ApplyPace;
 use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
+use crate::mirrors::MirrorPlan;
 use crate::rng::Rng;
 use crate::workload::WorkloadSpec;
 use crate::world::Topology;
@@ -92,6 +93,9 @@ pub struct Plan {
     /// Only in a small world with [`Feature::Deliveries`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<DeliveryPlan>,
+    /// Only in a world with a second site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorPlan>,
 }
 
 /// The purpose for which a plan is drawn.
@@ -116,6 +120,8 @@ pub enum Profile {
     Tiered,
     /// As `Small`, but workers always deliver a stream.
     Deliveries,
+    /// Two clusters, and a mirror between them.
+    Mirrors,
     /// As `Swarm`, but with faults of one kind only.
     Only(Kind),
 }
@@ -145,6 +151,7 @@ impl fmt::Display for Profile {
             Profile::Keyed => "keyed",
             Profile::Tiered => "tiered",
             Profile::Deliveries => "deliveries",
+            Profile::Mirrors => "mirrors",
             Profile::Only(kind) => kind.name(),
         })
     }
@@ -164,13 +171,14 @@ impl FromStr for Profile {
             Profile::Keyed,
             Profile::Tiered,
             Profile::Deliveries,
+            Profile::Mirrors,
         ]
         .into_iter();
         let mut known = known.chain(Kind::ALL.iter().copied().map(Profile::Only));
         known.find(|it| it.to_string() == text).ok_or_else(|| {
             let kinds: Vec<String> = Kind::ALL.iter().map(|kind| format!("  {}", kind.name())).collect();
             format!(
-                "mixed, small, swarm, reference, idle, elastic, keyed, tiered, deliveries, or one kind of fault:\n{}",
+                "mixed, small, swarm, reference, idle, elastic, keyed, tiered, deliveries, mirrors, or one kind of fault:\n{}",
                 kinds.join("\n")
             )
         })
@@ -183,6 +191,7 @@ impl Plan {
         let mut plan = match profile {
             Profile::Mixed if seed.is_multiple_of(SWARM_EVERY) => Plan::draw_large(seed, Profile::Swarm),
             Profile::Deliveries => Plan::draw_delivery(seed),
+            Profile::Mirrors => Plan::draw_mirror(seed),
             Profile::Mixed | Profile::Small if Rng::of(seed, "has a delivery").chance(DELIVERIES_PER_MILLE) => {
                 Plan::draw_delivery(seed)
             }
@@ -243,6 +252,7 @@ impl Plan {
             faults: Vec::new(),
             triggers: Vec::new(),
             delivery: None,
+            mirror: None,
             workload: match profile {
                 Profile::Reference => WorkloadSpec::reference(rng.u64()),
                 Profile::Idle => WorkloadSpec::default(),

@@ -9,6 +9,7 @@
 
 mod aftermath;
 mod deliveries;
+mod mirrors;
 mod objects;
 mod teardown;
 mod tenancy;
@@ -388,6 +389,9 @@ impl Run {
         self.clients.spawn(|| director.clone().replace(connect));
         if let Some(plan) = &self.plan.delivery {
             return self.deliver(plan.clone(), duration).await;
+        }
+        if let Some(plan) = &self.plan.mirror {
+            return self.mirror(plan.clone(), duration).await;
         }
         let working = self.start_workload(duration);
         if self.plan.topology.upgraded && !self.plan.topology.stays_older {

@@ -41,6 +41,9 @@ pub const EPOCH_MS: u64 = 1_750_000_000_000;
 /// the clients' fallbacks.
 const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
 
+/// The machines of a second site have higher numbers, and so other addresses.
+const SECOND_SITE_NUMBERS: u64 = 100;
+
 /// The recorded reason if a node stopped because it was told to.
 pub const STOPPED: &str = "stopped";
 
@@ -219,8 +222,18 @@ fn ip(zone: usize, number: u64) -> IpAddr {
 impl World {
     /// Creates a machine for every founding node. Starts none.
     pub fn new(executor: Executor, network: Network, seed: u64, topology: Topology) -> World {
+        World::numbered_after(0, executor, network, seed, topology)
+    }
+
+    /// Another cluster of the same shape, on the same network. Its machines are no part of this world.
+    pub fn second_site(&self) -> World {
+        let seed = Rng::of(self.seed, "second site").u64();
+        let topology = Topology::clone(&self.topology);
+        World::numbered_after(SECOND_SITE_NUMBERS, self.executor.clone(), self.network.clone(), seed, topology)
+    }
+
+    fn numbered_after(mut number: u64, executor: Executor, network: Network, seed: u64, topology: Topology) -> World {
         let mut machines = Vec::new();
-        let mut number = 0;
         // One zone after the other, so that the first three nodes are in three zones.
         for round in 0..topology.zones.iter().copied().max().unwrap_or(0) {
             for (zone, &count) in topology.zones.iter().enumerate() {

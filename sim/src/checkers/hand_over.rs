@@ -33,6 +33,21 @@ pub struct HandOvers {
 struct Knowledge {
     shard: Shard,
     producers: Vec<Inherited>,
+    is_mirrored: bool,
+}
+
+impl Knowledge {
+    /// A mirror's catalog lists the time at which the source has closed the shard.
+    fn state_beside(&self, listed: &ShardState) -> ShardState {
+        let mut state = self.shard.state.clone();
+        if self.is_mirrored
+            && let (ShardState::Closed { at_ms, .. }, ShardState::Closed { at_ms: listed_ms, .. }) =
+                (&mut state, listed)
+        {
+            *at_ms = *listed_ms;
+        }
+        state
+    }
 }
 
 impl HandOvers {
@@ -83,7 +98,9 @@ impl HandOvers {
             before.shards().filter(|shard| shard.is_open() && !after.shard(shard.id).is_some_and(Shard::is_open))
         {
             let known = after.shard(shard.id).unwrap_or(shard).clone();
-            self.sealed.insert(shard.id, Knowledge { shard: known, producers: before.producers_of(shard.id) });
+            let producers = before.producers_of(shard.id);
+            let is_mirrored = before.only_producers().is_mirror(shard.id.stream);
+            self.sealed.insert(shard.id, Knowledge { shard: known, producers, is_mirrored });
         }
     }
 
@@ -115,8 +132,9 @@ impl HandOvers {
         let catalog = Catalog::decode(state).map_err(|error| error.to_string())?;
         let shards = catalog.stream_by_id(commit.stream).into_iter().flat_map(|stream| &stream.shards);
         for (&index, listed) in shards.filter(|(_, listed)| listed.state != ShardState::Open) {
-            let known = self.sealed.get(&ShardId { stream: commit.stream, index }).map(|known| &known.shard.state);
-            if known != Some(&listed.state) {
+            let known = self.sealed.get(&ShardId { stream: commit.stream, index });
+            let known = known.map(|known| known.state_beside(&listed.state));
+            if known.as_ref() != Some(&listed.state) {
                 return Err(format!("the catalog has shard {index} as {:?}, and its group as {known:?}", listed.state));
             }
         }

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use braid_stream::catalog::StreamStatus;
-use braid_stream::{CatalogCommand, Group, GroupCommand, GroupId, Offset, ShardId, StreamId};
+use braid_stream::mirror::MirrorCommand;
+use braid_stream::{BatchView, CatalogCommand, Group, GroupCommand, GroupId, Offset, ShardId, StreamId};
 
 use super::transitions::{CatalogStep, GroupStep};
 
@@ -56,7 +57,14 @@ impl Proofs {
 
     pub fn check_group(&mut self, step: &GroupStep<'_>) -> Result<(), String> {
         match step.command {
-            GroupCommand::Append(_) => self.note_appends(step),
+            GroupCommand::Append(batch) => self.note_appends(step, batch),
+            // An operator has given up the shard's earlier records, or they have expired at the mirror's source.
+            GroupCommand::Mirror(MirrorCommand::Skip(stream, skip)) => {
+                let shard = ShardId { stream: *stream, index: skip.shard };
+                if step.after.shard(shard).is_some_and(|after| after.trimmed == skip.to) {
+                    self.appends.entry(shard).or_default().retain(|append| append.first >= skip.to);
+                }
+            }
             GroupCommand::Trim(trim) => self.deletion_ms = self.deletion_ms.max(trim.at_ms),
             _ => {}
         }
@@ -80,17 +88,14 @@ impl Proofs {
         self.appends_of(shard).iter().find(|append| offset < append.end).map(|append| append.time_ms)
     }
 
-    fn note_appends(&mut self, step: &GroupStep<'_>) {
+    fn note_appends(&mut self, step: &GroupStep<'_>, batch: &BatchView) {
         for shard in step.after.shards() {
-            let first = step.before.shard(shard.id).map_or(shard.next, |before| before.next);
-            if first < shard.next {
-                self.appends.entry(shard.id).or_default().push(Append {
-                    first,
-                    end: shard.next,
-                    time_ms: shard.last_time_ms,
-                    group: step.after.id(),
-                    log_index: step.index,
-                });
+            let mut first = step.before.shard(shard.id).map_or(shard.next, |before| before.next);
+            while first < shard.next {
+                let (end, time_ms) = mirrored_slice(batch, shard.id, first).unwrap_or((shard.next, shard.last_time_ms));
+                let append = Append { first, end, time_ms, group: step.after.id(), log_index: step.index };
+                self.appends.entry(shard.id).or_default().push(append);
+                first = end;
             }
         }
     }
@@ -124,4 +129,12 @@ impl Proofs {
     fn appends_of(&self, shard: ShardId) -> &[Append] {
         self.appends.get(&shard).map_or(&[], Vec::as_slice)
     }
+}
+
+/// The end and the time of the mirrored slice at this offset. The slices of one entry may have different times.
+fn mirrored_slice(batch: &BatchView, shard: ShardId, first: Offset) -> Option<(Offset, u64)> {
+    batch.slices().filter(|slice| slice.shard == shard).find_map(|slice| {
+        let terms = batch.terms(&slice).filter(|terms| terms.next == Some(first))?;
+        Some((first.advance(slice.count.into()), terms.arrival_ms?))
+    })
 }

@@ -16,6 +16,7 @@ use super::{DiskPace, Ending, Plan, Profile};
 use crate::deliveries::DeliveryPlan;
 use crate::director::apply::ApplyPace;
 use crate::fault::{Arming, Blast, Effect, Fault, Kind, Scheduled, Trigger};
+use crate::mirrors::MirrorPlan;
 use crate::rng::Rng;
 use crate::workload::WorkloadSpec;
 use crate::world::Topology;
@@ -166,6 +167,28 @@ impl Plan {
         // Long enough for a worker to lose its lease, and to wake up after that.
         plan.duration_ms = rng.within(20_000..=30_000);
         plan.faults = (0..rng.within(0..=4)).map(|_| plan.draw_short_fault(&mut rng)).collect();
+        plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
+        plan.triggers = (0..rng.within(0..=2)).map(|_| plan.draw_short_trigger(&mut rng)).collect();
+        plan
+    }
+
+    pub(super) fn draw_mirror(seed: u64) -> Plan {
+        let mut rng = Rng::of(seed, "mirror");
+        let mut plan = Plan::draw(seed, Profile::Idle);
+        plan.features = [Feature::Resharding, Feature::Fencing].into();
+        plan.mirror = Some(MirrorPlan::draw(&mut rng));
+        plan.topology = Topology {
+            groups: 2,
+            segment_bytes: 64 << 10,
+            retention_floor_ms: 1_000,
+            trim_every_ms: 1_000,
+            tiered: rng.chance(300),
+            ..plan.topology
+        };
+        plan.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
+        plan.ending = Ending::Healed;
+        plan.duration_ms = rng.within(10_000..=16_000);
+        plan.faults = (0..rng.within(0..=3)).map(|_| plan.draw_short_fault(&mut rng)).collect();
         plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
         plan.triggers = (0..rng.within(0..=2)).map(|_| plan.draw_short_trigger(&mut rng)).collect();
         plan

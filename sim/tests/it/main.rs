@@ -7,6 +7,7 @@ mod founding;
 mod healing;
 mod lost_objects;
 mod machine;
+mod mirrors;
 mod replicating;
 mod runs;
 mod slow_disks;

@@ -8,7 +8,7 @@ use super::{Knowledge, check_producers};
 
 pub fn check(before: &Group, after: &Group) -> Result<(), String> {
     before.shards().filter(|shard| shard.is_open()).try_for_each(|shard| {
-        let known = Knowledge { shard: shard.clone(), producers: before.producers_of(shard.id) };
+        let known = Knowledge { shard: shard.clone(), producers: before.producers_of(shard.id), is_mirrored: false };
         check_producers(after, shard, &[&known])
     })
 }
