@@ -103,6 +103,17 @@ stream delete deleted
 20 alert create hot --stream events --paused --by device --when 'temp > 30' --for 1m --resolve-after 5m \
     --to https://hook.invalid/hot --template '{"text": "{{title}}"}' --label severity=page --token-file secret
 20 alert create dead --stream events --paused --by device --silent 15m --forget 7d --to mailto:ops@example.invalid
+22 stream create fenced --shards 1 --retention 8760h
+22 put fenced --file lines --producer nightly
+22 mirror fence fenced
+22 stream create promoted --shards 1 --retention 8760h
+22 put promoted --file lines
+22 mirror fence promoted
+22 mirror promote --force --stream promoted
+22 mirror create dr --from site-a.invalid --stream 'shop-*' --prefix eu- --kcl billing=shop-1 --no-wait
+22 mirror pause dr --no-wait
+22 delivery create centre --stream events --paused --to braid+http://centre.invalid/all --origin plant --bandwidth 1MB
+22 source create aws --stream orders --paused --from kinesis+https://kinesis.invalid/orders --remote-key-file s3.key
 15 stream create scaled --shards 1 --retention 8760h
 15 put scaled --file lines --producer before-split
 15 shard split scaled 0
@@ -173,6 +184,9 @@ get clicks
 15 put scaled --file lines --producer after-split
 15 get scaled
 16 get wanderer
+22 get fenced
+22 shard list promoted
+22 get promoted
 """
 
 # A later version must print the same JSON keys.
@@ -297,6 +311,13 @@ cluster transfer-leader --group 1 --to 1
 13 dashboard delete other
 14 source create other --from postgres://braid@db.invalid/shop --table public.other --stream orders --paused
 15 cluster verify
+22 mirror list
+22 mirror status dr
+22 mirror update dr --stream more --no-wait
+22 mirror resolve dr --accept-gap --no-wait
+22 mirror resume dr --no-wait
+22 mirror delete dr --yes
+22 backup restore-stream backup clicks --as restored
 """
 
 

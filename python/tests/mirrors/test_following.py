@@ -1,0 +1,202 @@
+"""A mirror follows its source, and says when it can't."""
+
+import json
+from datetime import datetime, timedelta, timezone
+
+import braid
+import pytest
+from cluster import wait_for
+from counting import assert_once_and_in_order, open_shards, reshard, stored, take, write
+from links import Link
+from sites import Site, contents, count, wait_until_mirrored
+
+
+def test_a_mirror_has_the_same_shards_and_records_through_splits_merges_and_moves(first, second, orders, mirror):
+    for start in range(0, 3_000, 1_000):
+        write(orders, range(start, start + 1_000))
+        reshard(orders)
+    with orders.producer() as producer:
+        producer.put("key", "3000", headers={"traceparent": "00-1-2-01"}, producer_time=datetime.now(timezone.utc))
+    wait_until_mirrored(orders, mirror)
+
+    for site, stream in ((first, orders), (second, mirror)):
+        move(site, stream)
+        write(orders, range(count(orders), count(orders) + 500))
+    wait_until_mirrored(orders, mirror)
+    assert second.status("dr")["state"] == "running"
+    assert "dr" not in second.findings()
+
+
+def move(site, stream):
+    """Moves an open shard to another Raft group."""
+    shard = next(shard for shard in site.json("shard", "list", stream.name) if shard["state"] == "open")
+    site.run("shard", "move", stream.name, shard["shard"], "--to-group", shard["group"] % 3 + 1)
+
+
+def test_a_new_mirror_copies_closed_shards_and_tiered_history(tmp_path, second):
+    (tmp_path / "bucket").mkdir()
+    with Site(tmp_path / "tiered", flags=[f"--object-store={(tmp_path / 'bucket').as_uri()}"]) as first:
+        orders = first.create("orders")
+        write(orders, range(1_000))
+        reshard(orders)
+        write(orders, range(1_000, 2_000))
+        move(first, orders)
+        write(orders, range(2_000, 3_000))
+        first.evict(orders)
+        second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        wait_until_mirrored(orders, second.stream("orders"))
+
+        middle = contents(orders)[1_500]["arrival_time"]
+        assert second.stream("orders").to_arrow(since=middle).num_rows == orders.to_arrow(since=middle).num_rows
+
+
+def test_a_mirror_takes_no_writes_and_no_changes(second, orders, mirror):
+    write(orders, range(10))
+    wait_until_mirrored(orders, mirror)
+    with pytest.raises(braid.BraidError, match="mirror"):
+        write(mirror, range(10, 20))
+    assert "mirror" in second.refused("put", "orders", "--key", "k", "x")
+    for change in (lambda: mirror.split(open_shards(mirror)[0]), lambda: mirror.update(retention=timedelta(days=3))):
+        with pytest.raises(braid.BraidError, match="mirror"):
+            change()
+    assert contents(mirror) == contents(orders)
+
+
+def test_settings_schemas_and_groups_follow(first, second, orders, mirror):
+    write(orders, range(1_000))
+    with orders.group("billing", max_batch_records=100) as group:
+        take(group, 300)
+        group.commit()
+    orders.update(retention=timedelta(days=3))
+    first.run("schema", "set", "orders", "n bigint", "--force")
+
+    def committed(stream):
+        groups = stream.groups()
+        return "billing" in groups and {shard: state.committed for shard, state in groups["billing"].shards.items()}
+
+    wait_until_mirrored(orders, mirror)
+    wait_for("the group has followed", lambda: committed(mirror) == committed(orders))
+    wait_for("the retention has followed", lambda: mirror.describe().retention == timedelta(days=3))
+    wait_for("the schema has followed", lambda: second.attempt("schema", "show", "orders").returncode == 0)
+    assert second.json("schema", "show", "orders")["columns"] == first.json("schema", "show", "orders")["columns"]
+
+
+def test_a_pattern_finds_new_streams_and_a_prefix_renames_them(first, second, link):
+    early, other = first.create("shop-early"), first.create("other")
+    second.run("mirror", "create", "dr", "--from", link.endpoints, "--stream", "shop-*", "--prefix", "eu-")
+    late = first.create("shop-late")
+    for stream in (early, late, other):
+        write(stream, range(100))
+    for stream in (early, late):
+        wait_until_mirrored(stream, second.stream(f"eu-{stream.name}"))
+    assert [stream["name"] for stream in second.status("dr")["streams"]] == ["eu-shop-early", "eu-shop-late"]
+
+
+def test_an_unreachable_source_is_a_growing_lag_and_is_not_slowed(second, link, orders, mirror):
+    series = 'braid_mirror_lag_seconds{name="dr"}'
+    wait_for("an idle source is no lag", lambda: second.status("dr")["complete_ms"] and second.metric(series) < 2)
+    with link.down():
+        write(orders, range(1_000))
+        wait_for("the lag grows", lambda: second.status("dr")["lag_seconds"] > 5 and second.metric(series) > 5)
+        wait_for("the doctor sees it", lambda: "Mirror dr lags" in second.findings())
+        assert "--force" in second.refused("mirror", "promote", "dr")
+    wait_until_mirrored(orders, mirror)
+    wait_for("the lag is gone", lambda: second.status("dr")["lag_seconds"] < 2 and "dr" not in second.findings())
+
+    second.kill_worker()
+    wait_for("the lag grows without a worker", lambda: second.status("dr")["lag_seconds"] > 5)
+
+
+def test_killed_workers_and_lost_responses_double_nothing(second, link, orders, mirror):
+    for start in range(0, 6_000, 2_000):
+        with link.down("responses"):
+            write(orders, range(start, start + 1_000))
+        write(orders, range(start + 1_000, start + 2_000))
+        second.kill_worker()
+        second.start_worker()
+    wait_until_mirrored(orders, mirror)
+    assert_once_and_in_order(stored(mirror), range(6_000))
+
+
+def test_a_recreated_source_stops_the_copy(first, second, orders, mirror):
+    write(orders, range(100))
+    wait_until_mirrored(orders, mirror)
+    orders.delete()
+    write(first.create("orders"), range(100, 500))
+    second.wait_until_stopped("mirror", "dr", "deleted and created again")
+    assert sorted(stored(mirror)) == list(range(100))
+    assert "created again" in second.findings()
+
+
+def test_a_restored_source_stops_the_copy(tmp_path, first, second, orders, mirror):
+    write(orders, range(100))
+    first.run("backup", "create", tmp_path / "backup")
+    write(orders, range(100, 200))
+    wait_until_mirrored(orders, mirror)
+    first.restore(tmp_path / "backup")
+    with first.client() as client, client.stream("orders").producer() as producer:
+        producer.put("key", "999")
+    second.wait_until_stopped("mirror", "dr", "restored from a backup")
+    assert sorted(stored(mirror)) == list(range(200))
+
+
+def test_a_source_that_was_trimmed_past_the_position_names_the_gap(first, second):
+    orders = first.create("orders", 1, retention=timedelta(hours=1))
+    mirror = second.stream("orders")
+    second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+    write(orders, range(100))
+    wait_until_mirrored(orders, mirror)
+    assert "does not wait" in second.refused("mirror", "resolve", "dr", "--accept-gap")
+
+    second.run("mirror", "pause", "dr")
+    write(orders, range(100, 200))
+    for site in (first, second):
+        site.restart_hours_later()
+    wait_for("the source is trimmed", lambda: count(orders) == 0)
+    write(orders, range(200, 300))
+    second.run("mirror", "resume", "dr", "--no-wait")
+    assert "offsets 100 to 199" in second.wait_until_stopped("mirror", "dr", "gap:")
+    assert not set(stored(mirror)) - set(range(100))
+
+    second.run("mirror", "resolve", "dr", "--accept-gap")
+    wait_for("the mirror continues", lambda: stored(mirror) == list(range(200, 300)))
+    assert contents(mirror) == contents(orders)
+
+
+def test_loops_and_namesakes_are_refused(first, second, orders, mirror):
+    wait_until_mirrored(orders, mirror)
+    first.start_worker()
+    for name, source, prefix in (("back", second, ""), ("round", second, "again-"), ("own", first, "own-")):
+        create = ("mirror", "create", name, "--from", source.endpoints[0], "--stream", "orders", "--prefix", prefix)
+        assert "waiting: stream orders: it is a loop" in first.run(*create)
+
+    first.create("taken"), second.create("taken")
+    assert "no mirror of the source" in second.run(
+        "mirror", "create", "other", "--from", first.endpoints[0], "--stream", "taken"
+    )
+
+
+def test_a_worker_reaches_only_the_hosts_that_it_may(first, second, orders):
+    source = f"localhost:{first.ports[0]}"
+    assert "`hosts`" in second.run("mirror", "create", "dr", "--from", source, "--stream", "orders")
+
+
+def test_secured_sites_need_the_published_policy_and_encrypt_again(tmp_path, mirror_policy):
+    with Site(tmp_path / "a", secured=True) as first, Site(tmp_path / "b", secured=True) as second, Link(first) as link:
+        second.start_worker()
+        first.create("orders")
+        first.run("stream", "update", "orders", "--encrypt", "on")
+        secret = "a secret that no disk may show"
+        first.run("put", "orders", "--key", "k", secret)
+        create = ("mirror", "create", "dr", "--from", link.endpoints, "--stream", "orders")
+        create += ("--remote-ca", first.credentials["ca"])
+        reader = {"Effect": "Allow", "Action": "kinesis:*", "Resource": "*"}
+        reader = first.create_key("reader", json.dumps({"Version": "2012-10-17", "Statement": [reader]}))
+        assert "braid:ReadMirror" in second.run(*create, "--remote-key-file", reader)
+
+        second.run("mirror", "update", "dr", "--remote-key-file", first.create_key("mirror", mirror_policy))
+        wait_until_mirrored(first.stream("orders"), second.stream("orders"))
+        files = [path for path in second.directory.rglob("*") if path.is_file()]
+        assert not [path for path in files if secret.encode() in path.read_bytes()]
+        second.run("mirror", "promote", "dr")
+        second.run("put", "orders", "--key", "k", "more")

@@ -1,0 +1,68 @@
+"""One stream of a backup, into a running cluster."""
+
+import pytest
+from counting import assert_once_and_in_order, open_shards, reshard, stored, take, write
+from sites import Site, contents
+
+
+@pytest.fixture
+def backup(tmp_path, first, orders):
+    """`orders` with the records below 2,000, of which the group `billing` has read some, and another stream."""
+    write(orders, range(1_000))
+    with orders.group("billing") as group:
+        take(group, 1_000)
+        group.commit()
+    reshard(orders)
+    write(orders, range(1_000, 2_000))
+    write(first.create("other"), range(10))
+    first.run("backup", "create", tmp_path / "backup")
+    return tmp_path / "backup"
+
+
+def test_a_deleted_stream_comes_back_with_its_numbers_and_groups(tmp_path, first, orders, backup):
+    before = contents(orders)
+    assert "exists" in first.refused("backup", "restore-stream", backup, "orders")
+    orders.delete()
+    (tmp_path / "scratch").mkdir()
+    assert first.json("backup", "restore-stream", backup, "orders", "--scratch", tmp_path / "scratch")["records"] == 2_000
+    assert contents(orders) == before
+    assert not list((tmp_path / "scratch").iterdir())
+
+    write(orders, range(2_000, 3_000))
+    with orders.group("billing") as group:
+        assert_once_and_in_order(take(group, 2_000), range(1_000, 3_000))
+
+
+def test_under_another_name_it_leaves_the_original_alone(first, orders, backup):
+    write(orders, range(2_000, 2_500))
+    first.run("backup", "restore-stream", backup, "orders", "--as", "orders-monday")
+    restored = first.stream("orders-monday")
+    assert_once_and_in_order(stored(restored), range(2_000))
+    assert not set(open_shards(restored)) & set(open_shards(orders))
+    write(orders, range(2_500, 3_000))
+    assert_once_and_in_order(stored(orders), range(3_000))
+    assert "has no stream missing" in first.refused("backup", "restore-stream", backup, "missing")
+
+
+def test_an_encrypted_stream_goes_to_another_cluster_with_the_old_key(tmp_path):
+    with Site(tmp_path / "a", secured=True) as old, Site(tmp_path / "b", secured=True) as new:
+        old.create("orders")
+        old.run("stream", "update", "orders", "--encrypt", "on")
+        write(old.stream("orders"), range(500))
+        old.run("backup", "create", tmp_path / "backup")
+        restore = ("backup", "restore-stream", tmp_path / "backup", "orders")
+        assert "--cluster-key" in new.refused(*restore)
+        new.run(*restore, "--cluster-key", next(old.directory.rglob("cluster.key")))
+        assert contents(new.stream("orders")) == contents(old.stream("orders"))
+
+
+def test_tiered_records_come_back_too(tmp_path, second):
+    (tmp_path / "bucket").mkdir()
+    with Site(tmp_path / "tiered", flags=[f"--object-store={(tmp_path / 'bucket').as_uri()}"]) as first:
+        orders = first.create("orders")
+        write(orders, range(1_000))
+        first.evict(orders)
+        write(orders, range(1_000, 2_000))
+        first.run("backup", "create", tmp_path / "backup")
+        second.run("backup", "restore-stream", tmp_path / "backup", "orders")
+        assert contents(second.stream("orders")) == contents(orders)

@@ -1,0 +1,154 @@
+"""Planned and forced promotions, and the ways back."""
+
+import json
+import threading
+
+import braid
+import pytest
+from cluster import BOUND_S, wait_for
+from counting import assert_once_and_in_order, open_shards, records, reshard, stored, take, write
+from sites import contents, count, wait_until_mirrored
+
+
+def write_numbered(stream, numbers):
+    """Like a program that replays its input: record N has the producer's number N + 1."""
+    stream.import_records(records(numbers), producer="replayed")
+
+
+def test_a_planned_switch_under_load_loses_nothing_and_reverses_without_a_copy(first, second, orders, mirror):
+    acknowledged = []
+
+    def write_until_refused():
+        with pytest.raises(braid.BraidError, match="mirror"), orders.producer(exactly_once="busy") as producer:
+            for start in range(0, 1 << 30, 100):
+                for key, data in records(range(start, start + 100)):
+                    producer.put(key, data)
+                producer.flush()
+                acknowledged.extend(range(start, start + 100))
+
+    writer = threading.Thread(target=write_until_refused, daemon=True)
+    writer.start()
+    wait_for("the mirror keeps up", lambda: second.status("dr")["records"] > 1_000)
+    reshard(orders)
+    assert second.json("mirror", "promote", "dr") == {"name": "dr", "promoted": True, "forced": False}
+    writer.join(BOUND_S)
+    assert set(acknowledged) <= set(stored(mirror))
+    assert (mirror.shards(), contents(mirror)) == (orders.shards(), contents(orders))
+    assert second.status("dr")["state"] == "promoted"
+
+    write(mirror, range(-500, 0))
+    first.start_worker()
+    first.run("mirror", "create", "back", "--from", second.endpoints[0], "--stream", "orders")
+    wait_until_mirrored(mirror, orders)
+    wait_for("the count is stored", lambda: first.status("back")["records"])
+    assert first.status("back")["records"] == 500
+    first.run("mirror", "promote", "back")
+    write(orders, range(-600, -500))
+    assert count(orders) == count(mirror) + 100
+    assert "mirror" in second.refused("put", "orders", "--key", "k", "x")
+
+
+@pytest.mark.parametrize("flags", [(), ("--force",)])
+def test_an_idempotent_producers_retry_at_the_other_site_is_stored_once(second, orders, mirror, flags):
+    write_numbered(orders, range(1_000))
+    reshard(orders)
+    write_numbered(orders, range(2_000))
+    wait_until_mirrored(orders, mirror)
+    wait_for("the worker has reported", lambda: second.status("dr")["complete_ms"])
+    second.run("mirror", "promote", "dr", *flags)
+    write_numbered(mirror, range(3_000))
+    assert_once_and_in_order(stored(mirror), range(3_000))
+
+
+@pytest.fixture
+def diverged(second, link, orders, mirror):
+    """The mirror has the records below 1,000. The link is cut, and the source has 500 more."""
+    write(orders, range(1_000))
+    wait_until_mirrored(orders, mirror)
+    wait_for("the worker has reported", lambda: second.status("dr")["records"] == 1_000)
+    link.cut()
+    write(orders, range(1_000, 1_500))
+
+
+def test_a_forced_promotion_says_how_far_each_shard_is_and_uses_new_numbers(second, orders, mirror, diverged):
+    mirrored, last = open_shards(mirror), max(row["arrival_time"] for row in contents(mirror))
+    reshard(orders)
+    write(orders, range(1_500, 2_000))
+    report = second.json("mirror", "promote", "dr", "--force")
+    assert [shard["shard"] for shard in report["shards"]] == mirrored
+    assert sum(shard["records"] for shard in report["shards"]) == 1_000
+    first_lost = min(row["arrival_time"] for row in contents(orders) if int(row["data"]) >= 1_000)
+    for shard in report["shards"]:
+        assert last.timestamp() - 5 <= shard["complete_ms"] / 1_000 <= first_lost.timestamp()
+
+    write(mirror, range(5_000, 6_000))
+    assert not set(open_shards(mirror)) & {shard.id for shard in orders.shards()}
+    at_source = {row["sequence_number"]: row for row in contents(orders)}
+    assert [row for row in contents(mirror) if at_source.get(row["sequence_number"], row) != row] == []
+    assert_once_and_in_order(stored(mirror), [*range(1_000), *range(5_000, 6_000)])
+
+
+def test_a_reader_that_was_ahead_is_told_and_continues(second, orders, mirror, diverged):
+    with orders.reader() as reader:
+        take(reader, 1_500)
+        checkpoint = reader.checkpoint()
+    second.run("mirror", "promote", "dr", "--force")
+    write(mirror, range(5_000, 5_100))
+    numbers, lacking = [], 0
+    with mirror.reader(checkpoint) as reader:
+        while len(numbers) < 100:
+            batch = reader.poll(BOUND_S)
+            numbers += [int(record.data) for record in batch]
+            lacking += batch.diverged
+    assert (sorted(numbers), lacking) == (list(range(5_000, 5_100)), 500)
+
+
+def test_a_reader_in_shards_that_only_the_source_had_is_told(second, orders, mirror, diverged):
+    orders.scale(4)
+    write(orders, range(1_500, 2_000))
+    with orders.reader() as reader:
+        take(reader, 2_000)
+        checkpoint = reader.checkpoint()
+    second.run("mirror", "promote", "dr", "--force")
+    with pytest.raises(braid.NotFoundError, match="forced promotion"), mirror.reader(checkpoint) as reader:
+        take(reader, 100)
+
+
+def test_the_former_source_saves_its_tail_and_mirrors_afresh(tmp_path, first, second, link, orders, mirror, diverged):
+    reshard(orders)
+    write(orders, range(1_500, 2_000))
+    second.run("mirror", "promote", "dr", "--force")
+    write(mirror, range(5_000, 5_100))
+    link.mend()
+    first.start_worker()
+    back = ("mirror", "create", "back", "--from", second.endpoints[0], "--stream", "orders")
+
+    tail = tmp_path / "tail.jsonl"
+    assert first.json("mirror", "fence", "orders", "--from", second.endpoints[0], "--export", tail)["exported"] == 1_000
+    exported = [int(json.loads(line)["data"]) for line in tail.read_text().splitlines()]
+    assert_once_and_in_order(exported, range(1_000, 2_000))
+    assert "mirror" in first.refused("put", "orders", "--key", "k", "x")
+    assert "braid mirror fence" in first.run(*back)
+    assert count(orders) == 2_000
+
+    first.run("stream", "delete", "orders", "--yes")
+    wait_until_mirrored(mirror, orders)
+    wait_for("the mirror runs", lambda: first.status("back")["state"] == "running")
+    wait_for("the worker has reported", lambda: first.status("back")["complete_ms"])
+    first.run("mirror", "promote", "back")
+    write(orders, range(6_000, 6_100))
+    assert_once_and_in_order(stored(orders), [*range(1_000), *range(5_000, 5_100), *range(6_000, 6_100)])
+
+
+def test_a_delivery_of_a_mirror_waits_for_the_promotion(second, orders, mirror):
+    write(orders, range(100))
+    wait_until_mirrored(orders, mirror)
+    lake = second.directory / "lake"
+    second.attempt("delivery", "create", "lake", "--stream", "orders", "--to", lake.as_uri(), "--every", "1s")
+    assert second.json("delivery", "describe", "lake")["state"] == "paused"
+    assert "mirror" in second.refused("delivery", "resume", "lake")
+
+    wait_for("the worker has reported", lambda: second.status("dr")["complete_ms"])
+    second.run("mirror", "promote", "dr")
+    write(mirror, range(100, 200))
+    wait_for("the delivery writes", lambda: [path for path in lake.rglob("*") if path.is_file()])
