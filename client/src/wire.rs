@@ -134,6 +134,7 @@ pub(crate) fn stream(wire: v1::StreamDescription) -> StreamDescription {
         compressed: wire.compressed,
         takes_metadata: wire.takes_metadata,
         even_distribution: wire.even_distribution,
+        read_only: wire.read_only,
     }
 }
 

@@ -121,6 +121,9 @@ impl Details {
         if self.stream.deletion_protection {
             rows.push(("protection", "it can't be deleted".into()));
         }
+        if self.stream.read_only {
+            rows.push(("read-only", "it is a mirror's copy, or is fenced: see `braid mirror list`".into()));
+        }
         if self.stream.even_distribution {
             rows.push(("distribution", "AUTO: puts ignore partition keys, so a key's records have no order".into()));
         }
@@ -250,6 +253,7 @@ fn to_json(stream: &StreamDescription) -> Value {
         "compressed": stream.compressed,
         "deletion_protection": stream.deletion_protection,
         "only_producer": stream.only_producer,
+        "read_only": stream.read_only,
         "autoscale": stream.autoscale.map(|bounds| json!({ "min_shards": bounds.min, "max_shards": bounds.max })),
     })
 }

@@ -34,7 +34,7 @@ pub enum Command {
     #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
     #[command(mut_arg("from", |from| from.required(true)))]
     #[command(mut_arg("remove_table", |flag| flag.hide(true)))]
-    #[command(override_usage = "braid source create [OPTIONS] --stream <S> --from <URL> [--table <T>] NAME")]
+    #[command(override_usage = "braid source create [OPTIONS] --stream <S> --from <URL> NAME")]
     Create {
         #[command(flatten)]
         creation: Creation,

@@ -61,6 +61,8 @@ pub struct StreamDescription {
     pub takes_metadata: bool,
     /// Whether it spreads the records of the Kinesis API evenly over its shards, whatever their keys are.
     pub even_distribution: bool,
+    /// Whether it refuses records, because it is a mirror's copy or is fenced.
+    pub read_only: bool,
 }
 
 /// Who sets the number of a stream's shards.

@@ -350,6 +350,7 @@ fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::Strea
         compressed: service.cluster.in_catalog(|catalog| catalog.is_compressed(it.id)),
         takes_metadata: service.cluster.in_catalog(|catalog| catalog.level() >= Level::ZONES),
         even_distribution: service.cluster.in_catalog(|catalog| catalog.distributes_evenly(it.id)),
+        read_only: service.cluster.in_catalog(|catalog| catalog.mirror(it.id).is_some()),
         only_producer: service.streams.only_producer(it.id).map(String::from).unwrap_or_default(),
         limits: Some(v1::StreamLimits {
             write_bytes_per_s: routes.limits.write_bytes_per_s,

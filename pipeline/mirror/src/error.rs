@@ -53,6 +53,13 @@ pub enum MirrorError {
         ShardId::name_of(*shard)
     )]
     Forgotten { shard: u32 },
+    #[error("the source was deleted. Delete the stream here, or keep it with `braid mirror promote --force --stream`")]
+    Deleted,
+    #[error(
+        "the promotion has expired before the source was fenced, and the copy goes on. Promote it again. To call it off, delete the \
+         mirror and create it again, which copies nothing twice"
+    )]
+    PromotionExpired,
     #[error("the checkpoints of KCL application {0} belong to another stream")]
     ForeignCheckpoints(String),
 }

@@ -54,6 +54,8 @@ pub struct Options {
     pub accepted_gaps_ms: u64,
     /// Promote the mirror if it is in this term, once it has caught up. A mirror in another term is left alone.
     pub promoted_term: Option<u64>,
+    /// That promotion fences the source only until this time.
+    pub fence_until_ms: u64,
     /// The id of the mirror's cluster. No mirror is created of a stream in it, or of such a stream's mirror.
     pub own_cluster: Option<String>,
     pub memory: Arc<TransferMemory>,
@@ -61,7 +63,7 @@ pub struct Options {
 
 #[derive(Clone, Default, Debug)]
 pub struct Status {
-    /// The mirror has every record that the source had acknowledged before this time. It never goes back.
+    /// The mirror has every record that the source had acknowledged before this time.
     pub complete_ms: Option<u64>,
     /// The records that this copy has appended.
     pub records: u64,
@@ -126,7 +128,7 @@ impl StreamCopy {
     fn note_success(&self) {
         let mut status = self.lock();
         status.failing_since = None;
-        status.problem = None;
+        status.problem.take_if(|problem| !matches!(problem, MirrorError::PromotionExpired));
     }
 
     fn lock(&self) -> MutexGuard<'_, Status> {

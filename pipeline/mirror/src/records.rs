@@ -115,12 +115,12 @@ impl Cursor {
     }
 
     /// Notes a read whose slices are appended. `asked_ms` is when it was requested, by this machine's clock.
-    fn advance(&mut self, read: &ShardSlices, asked_ms: u64) {
+    fn advance(&mut self, read: &ShardSlices, asked_ms: u64, is_source_current: bool) {
         self.next = read.slices.last().map_or(read.first, |last| last.end());
         self.source_next = read.end.next;
         self.is_closed_at_source = read.end.closed_ms.is_some();
         self.is_answered = true;
-        let complete_ms = if self.has_backlog() {
+        let complete_ms = if self.has_backlog() || !is_source_current {
             read.slices.last().map_or(0, |last| last.arrival_ms)
         } else {
             // Later records with a closed shard's keys are in its children. And a source whose clock is ahead must not hide a lag.
@@ -240,9 +240,10 @@ impl Session<'_> {
 
     fn note_transfer(&self, reads: &[ShardSlices], asked_ms: u64, records: u64) {
         let mut state = self.state();
+        let is_source_current = state.is_source_current();
         for read in reads {
             let Some(cursor) = state.cursors.get_mut(&read.shard) else { continue };
-            cursor.advance(read, asked_ms);
+            cursor.advance(read, asked_ms, is_source_current);
             cursor.is_in_transfer = false;
             if cursor.is_complete() {
                 self.shard_completed.notify_one();

@@ -74,11 +74,12 @@ impl<'a> Session<'a> {
             }
         }
         if found.is_none() {
+            copy.lock().complete_ms = None;
             create(copy).await?;
         }
 
         let target = copy.target.active().await?;
-        let source = copy.source.describe().await?;
+        let source = copy.source.find().await?.ok_or(MirrorError::Deleted)?;
         let mirror = check_identity(&source, &target)?;
         lineage::check_prefix(&source.shards, source.next_child, &target.shards)?;
         let session = Session {
@@ -182,6 +183,11 @@ impl<'a> Session<'a> {
 }
 
 impl State {
+    /// Whether the source has all records so far. One that is read-only for another site's sake may lack some.
+    pub fn is_source_current(&self) -> bool {
+        self.source.mirror.is_none_or(|mirror| mirror.source == Some(self.target.identity))
+    }
+
     /// Whether a shard is closed at the source, and the last description does not show that yet.
     fn awaits_children(&self) -> bool {
         let is_listed_open = |shard| self.source.shards.get(shard).is_some_and(|shard| shard.is_open());

@@ -26,16 +26,22 @@ pub struct Site {
     side: Side,
     /// Once it is known, a namesake of the stream refuses each call.
     identity: Option<Identity>,
+    mirror: Option<String>,
 }
 
 impl Site {
     pub fn new(client: &Client, stream: &str) -> Site {
-        Site { client: client.clone(), stream: stream.to_owned(), side: Side::Mirror, identity: None }
+        Site { client: client.clone(), stream: stream.to_owned(), side: Side::Mirror, identity: None, mirror: None }
     }
 
     /// Says how its errors name the site.
     pub fn on(self, side: Side) -> Site {
         Site { side, ..self }
+    }
+
+    /// For a worker: its calls have the rights of this mirror's owner. The name is without a namespace.
+    pub fn for_mirror(self, mirror: &str) -> Site {
+        Site { mirror: Some(mirror.to_owned()), ..self }
     }
 
     /// The same site, bound to the stream that was described.
@@ -122,18 +128,19 @@ impl Site {
     }
 
     pub(crate) async fn write(&self, call: WriteCall) -> Result<(), MirrorError> {
-        let request = Request { stream: self.identity, call };
-        self.client.write_mirror(&self.stream, &request).await.map_err(|error| self.failed(error))
+        self.client.write_mirror(&self.stream, &self.request(call)).await.map_err(|error| self.failed(error))
     }
 
     pub(crate) async fn switch(&self, call: SwitchCall) -> Result<(), MirrorError> {
-        let request = Request { stream: self.identity, call };
-        self.client.switch_mirror(&self.stream, &request).await.map_err(|error| self.failed(error))
+        self.client.switch_mirror(&self.stream, &self.request(call)).await.map_err(|error| self.failed(error))
     }
 
     async fn read(&self, call: ReadCall) -> Result<Reply, MirrorError> {
-        let request = Request { stream: self.identity, call };
-        self.client.read_mirror(&self.stream, &request).await.map_err(|error| self.failed(error))
+        self.client.read_mirror(&self.stream, &self.request(call)).await.map_err(|error| self.failed(error))
+    }
+
+    fn request<C>(&self, call: C) -> Request<C> {
+        Request { stream: self.identity, mirror: self.mirror.clone(), call }
     }
 
     fn failed(&self, error: braid_client::Error) -> MirrorError {

@@ -31,6 +31,10 @@ impl Session<'_> {
                 return std::future::pending().await;
             }
             self.wait_until(Session::has_caught_up).await;
+            while self.is_promotion_expired() {
+                self.copy.lock().problem = Some(MirrorError::PromotionExpired);
+                time::sleep(POLL).await;
+            }
             let source = self.fence_source().await?;
             let ends = self.source.ends(&source).await?;
             self.wait_until(|session| session.has_all(&source, &ends) || planted(Bug::SwitchBeforeDrain)).await;
@@ -57,6 +61,13 @@ impl Session<'_> {
         let is_idle = state.cursors.values().all(|cursor| cursor.is_answered && !cursor.has_backlog());
         let has_shards = state.source.next_child == state.target.next_child;
         state.has_positions && has_shards && (is_recent || is_idle)
+    }
+
+    /// A source that is fenced already must be drained at any time.
+    fn is_promotion_expired(&self) -> bool {
+        let (source, target) = self.descriptions();
+        let is_fenced = source.mirror.is_some_and(|mirror| mirror.source == Some(target.identity));
+        !is_fenced && wall_ms() > self.copy.options.fence_until_ms
     }
 
     /// Returns the source as it stays.

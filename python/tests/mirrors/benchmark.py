@@ -105,7 +105,9 @@ def main(directory):
             with mirrored(first, second, source, f"live-{nth}") as (stream, mirror), steady_load(first, stream.name):
                 lags = lags_ms(mirror)
                 percentiles = statistics.quantiles(lags, n=100)
-                print(f"lag at {len(lags) / 20:,.0f} records/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms")
+                print(
+                    f"lag at {len(lags) / 20:,.0f} records/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms"
+                )
                 print(f"planned switch: writers pause for {switch_pause(second, stream, mirror):.2f} s", flush=True)
         peak_kib = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{second.worker.pid}/status").read_text())[1]
         print(f"the worker's peak memory: {int(peak_kib) >> 10} MiB, with memory_bytes = {MEMORY_MIB} MiB")

@@ -112,6 +112,21 @@ def test_an_outage_of_hours_doubles_nothing(first, second, link):
     assert_once_and_in_order(stored(gathered), range(1_500))
 
 
+def test_a_raised_limit_and_a_rewind_take_effect(first, second, link):
+    gathered, orders = first.create("all"), second.create("orders", 1)
+    second.run(*forward(link))
+    write(orders, range(10))
+    wait_for("the first records have arrived", lambda: count(gathered) == 10)
+    for site, name in ((first, "all"), (second, "orders")):
+        site.run("stream", "update", name, "--max-record-bytes", "2MiB")
+    with orders.producer() as producer:
+        producer.put("large", bytes(3 << 19))
+    wait_for("the large record has arrived", lambda: count(gathered) == 11)
+
+    second.run("delivery", "reset", "up", "--to", "trim-horizon", "--yes")
+    wait_for("all has arrived again", lambda: count(gathered) == 22)
+
+
 def test_a_loop_of_deliveries_ends_in_the_error_stream(first, second, link):
     here, there = second.create("orders"), first.create("all")
     first.start_worker()

@@ -125,4 +125,5 @@ def test_braids_own_api_is_a_source_but_not_for_itself(first, second):
 
     second.run(*create_source(second, first.ports[0]))
     keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
-    assert_copied(boto3.client("kinesis", "us-east-1", endpoint_url=f"http://{first.endpoints[0]}", **keys), orders, 2_000)
+    client = boto3.client("kinesis", "us-east-1", endpoint_url=f"http://{first.endpoints[0]}", **keys)
+    assert_copied(client, orders, 2_000)

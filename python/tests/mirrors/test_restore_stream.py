@@ -24,7 +24,8 @@ def test_a_deleted_stream_comes_back_with_its_numbers_and_groups(tmp_path, first
     assert "exists" in first.refused("backup", "restore-stream", backup, "orders")
     orders.delete()
     (tmp_path / "scratch").mkdir()
-    assert first.json("backup", "restore-stream", backup, "orders", "--scratch", tmp_path / "scratch")["records"] == 2_000
+    report = first.json("backup", "restore-stream", backup, "orders", "--scratch", tmp_path / "scratch")
+    assert report["records"] == 2_000
     assert contents(orders) == before
     assert not list((tmp_path / "scratch").iterdir())
 

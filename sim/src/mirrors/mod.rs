@@ -234,6 +234,7 @@ impl Sites {
             kcl_applications: Vec::new(),
             accepted_gaps_ms: if self.plan.retention_ms.is_some() { u64::MAX } else { 0 },
             promoted_term,
+            fence_until_ms: u64::MAX,
             own_cluster: None,
             memory: Arc::new(TransferMemory::new(16 << 20)),
         };

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use braid_client::{Client, Resource};
+use braid_pipeline::{Mirror, Spec};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Finding, Step, Urgency, unexamined};
 use crate::mirrors::{MirrorStatus, kinesis_lag};
 use crate::resources::State;
-use crate::text::age_text;
+use crate::text::{age_text, counted};
 
 /// As for the alert BraidMirrorLagging. A healthy mirror lags by less than a second.
 const LAG_MAX: Duration = Duration::from_secs(60);
@@ -38,6 +39,33 @@ pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) ->
     }
     let impact = format!("If the source is lost now, so are its records of the last {}.", age_text(lag));
     Some(finding(Urgency::Soon, summary(&subject, &state, lag, LAG_MAX)?, &impact, resource, &state, "status"))
+}
+
+/// The read-only streams that no mirror keeps up: fenced ones, and what a deleted mirror or an interrupted restore has left.
+pub async fn examine_leftovers(client: &Client, resources: &[Resource], deadline: Instant) -> Option<Finding> {
+    let following = resources.iter().filter(|resource| resource.kind == Mirror::KIND).filter_map(|resource| {
+        let spec = Mirror::from_bytes(&resource.spec).ok().filter(|spec| spec.promotion.is_none())?;
+        Some((split_name(&resource.name).0, spec))
+    });
+    let following = Vec::from_iter(following);
+    let is_kept_up = |name: &str| {
+        let (namespace, local) = split_name(name);
+        following.iter().any(|(own, spec)| *own == namespace && spec.writes(local))
+    };
+    // This is only a note, so a key that may not list streams is no problem.
+    let streams = timeout_at(deadline, client.list_streams()).await.ok()?.ok()?;
+    let left = Vec::from_iter(streams.iter().filter(|stream| stream.read_only && !is_kept_up(&stream.name)));
+    let first = &left.first()?.name;
+    let summary = format!("No mirror updates {}, such as {first}.", counted(left.len() as u64, "read-only stream"));
+    let steps = vec![
+        Step::manual("Create a mirror of the site that takes its writes, or delete it."),
+        Step::manual(format!("If no other site takes them: braid mirror promote --force --stream {first}")),
+    ];
+    Some(Finding::new(Urgency::Note, summary, "It refuses records, and gets none from another site.".to_owned(), steps))
+}
+
+fn split_name(name: &str) -> (&str, &str) {
+    name.rsplit_once('/').unwrap_or(("", name))
 }
 
 /// `None` if all is well.

@@ -65,6 +65,7 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     for mirror in &mirrors {
         findings.extend(super::mirrors::examine(client, mirror, deadline).await);
     }
+    findings.extend(super::mirrors::examine_leftovers(client, &mirrors, deadline).await);
     findings.extend(unlisted);
     findings
 }

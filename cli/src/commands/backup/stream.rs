@@ -119,6 +119,7 @@ async fn copy(scratch: &Client, args: &Args, client: &Client, new_name: &str) ->
         kcl_applications: Vec::new(),
         accepted_gaps_ms: 0,
         promoted_term: None,
+        fence_until_ms: u64::MAX,
         own_cluster: None,
         memory: Arc::new(TransferMemory::new(MEMORY_BYTES)),
     };

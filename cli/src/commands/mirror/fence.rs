@@ -50,8 +50,12 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Failure> {
     let stream = &args.stream;
     let here = Site::new(client, stream);
+    let export = match (&args.from, &args.export) {
+        (Some(from), Some(path)) => Some((promoted_site(&args, from, &here, path).await?, path)),
+        _ => None,
+    };
     let fenced = waiting("waiting until no shard takes records".into(), fence(&here)).await.map_err(failure)?;
-    let (Some(from), Some(path)) = (&args.from, &args.export) else {
+    let Some((there, path)) = export else {
         return Ok(print_result(
             format,
             &format!("Stream {stream} is read-only."),
@@ -62,8 +66,6 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
     let still_fenced =
         |failure: Failure| failure.prefixed(&format!("stream {stream} is read-only, but not exported: "));
     let export = async {
-        let other = args.remote.connect(from).await?;
-        let there = Site::new(&other, args.remote_stream.as_ref().unwrap_or(stream)).on(Side::Source);
         let tails = find_tails(&here, &fenced, &there).await?;
         write_tails(&here.bound_to(&fenced), &fenced, &tails, path).await?;
         Ok((verify(path, &tails)?, tails.len()))
@@ -82,6 +84,24 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
     Ok(())
 }
 
+/// Checks the arguments of an export, so that a mistake in them fences nothing.
+async fn promoted_site(args: &Args, from: &str, here: &Site, export: &Path) -> Result<Site, Failure> {
+    if export.exists() {
+        return Err(Failure::usage(format!("--export: {} exists", export.display())));
+    }
+    let client = args.remote.connect(from).await?;
+    let there = Site::new(&client, args.remote_stream.as_ref().unwrap_or(&args.stream)).on(Side::Source);
+    let own = here.describe().await.map_err(failure)?;
+    let other = there.active().await.map_err(failure)?;
+    if other.identity == own.identity || other.created_ms > own.created_ms {
+        return Err(Failure::new(Exit::Refused, "the stream at --from was never a mirror of this one"));
+    }
+    if other.mirror.is_some() {
+        return Err(Failure::new(Exit::Refused, "the stream at --from is still a mirror: promote it first"));
+    }
+    Ok(there.bound_to(&other))
+}
+
 /// By shard, the offsets of the readable records that the other site lacks.
 async fn find_tails(here: &Site, own: &Description, there: &Site) -> Result<BTreeMap<u32, Range<Offset>>, Failure> {
     let other = there.active().await.map_err(failure)?;
@@ -89,12 +109,6 @@ async fn find_tails(here: &Site, own: &Description, there: &Site) -> Result<BTre
         let pair = own.shards.get(index).zip(other.shards.get(index));
         pair.is_some_and(|(own, other)| (own.created_s, own.range) == (other.created_s, other.range))
     };
-    if other.identity == own.identity || other.created_ms > own.created_ms {
-        return Err(Failure::new(Exit::Refused, "the stream at --from was never a mirror of this one"));
-    }
-    if other.mirror.is_some() {
-        return Err(Failure::new(Exit::Refused, "the stream at --from is still a mirror: promote it first"));
-    }
     let own_ends = here.ends(own).await.map_err(failure)?;
     let other_ends = there.ends(&other).await.map_err(failure)?;
     let tails = own.shards.keys().map(|index| {

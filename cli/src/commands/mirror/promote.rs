@@ -1,7 +1,7 @@
 //! `braid mirror promote`. A worker carries out a planned promotion; this program carries out a forced one.
 //!
-//! Invariant: a planned promotion is stored only for a mirror that is keeping up. Otherwise it would fence the source at some
-//! later time, when nobody expects it.
+//! Invariant: a planned promotion is stored only for a mirror that has caught up since the command began, and it expires. Otherwise it
+//! would leave new streams behind, or fence the source at some later time, when nobody expects it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,8 +10,9 @@ use braid_admin::mirrors::{MirrorStatus, StreamRole};
 use braid_admin::resources::State;
 use braid_admin::text::{age_text, counted};
 use braid_client::{Secrets, ShardId};
+use braid_env::time::wall_ms;
 use braid_mirror::{Site, promote_by_force};
-use braid_pipeline::{Mirror, Promotion};
+use braid_pipeline::{Mirror, MirrorProgress, Promotion};
 use braid_stream::ShardState;
 use futures_util::future::try_join_all;
 use serde_json::json;
@@ -23,7 +24,10 @@ use crate::output::{Format, note, print_json, print_result, print_table, print_w
 use crate::units::time::utc;
 
 const LAG_MAX: Duration = Duration::from_secs(30);
+const FENCED_WITHIN_MS: u64 = 60_000;
 const PROMOTED_WITHIN: Duration = Duration::from_secs(120);
+/// An election at either site is over sooner.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
 /// Let the mirror's streams take writes
@@ -67,38 +71,83 @@ pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<()
                 return Err(Failure::new(Exit::Refused, format!("stream {name} takes writes already")));
             }
         }
-        return force_streams(admin, &stream, 0, &[]).await;
+        return force_streams(admin, &stream, &MirrorProgress::default()).await;
     };
-    let status = MirrorStatus::fetch(&admin.client, admin.fetch(&name).await?).await?;
+    let mut status = fetch(admin, &name).await?;
     if status.is_promoted() {
+        check_writable(admin, &status, false).await?;
         let json = json!({ "name": name, "promoted": true, "changed": false });
         return Ok(print_result(admin.format, &format!("Mirror {name} is promoted already."), json)?);
     }
     if !force {
-        check_ready(&status)?;
+        status = waiting("waiting until the mirror has caught up".into(), until_ready(admin, &name)).await?;
     }
-    let promotion = match &status.spec.promotion {
-        Some(begun) => Promotion { forced: force, ..begun.clone() },
-        None => Promotion { terms: terms(&status)?, forced: force },
+    let terms = match &status.spec.promotion {
+        Some(begun) => begun.terms.clone(),
+        None => terms(&status)?,
     };
-    if status.spec.promotion.as_ref() != Some(&promotion) {
-        let spec = Mirror { promotion: Some(promotion), ..status.spec.clone() };
-        admin.replace(&status.resource, &spec, Secrets::new()).await?;
-    }
-    let status = MirrorStatus::fetch(&admin.client, admin.fetch(&name).await?).await?;
+    let promotion = Promotion { terms, forced: force, fence_until_ms: wall_ms() + FENCED_WITHIN_MS };
+    let spec = Mirror { promotion: Some(promotion), ..status.spec.clone() };
+    admin.replace(&status.resource, &spec, Secrets::new()).await?;
     if force {
+        let status = fetch(admin, &name).await?;
         let streams = Vec::from_iter(status.unpromoted().into_iter().cloned());
-        return force_streams(admin, &streams, status.progress.complete_ms, &status.progress.readers_ahead).await;
+        return force_streams(admin, &streams, &status.progress).await;
     }
-    waiting("waiting for the last records".into(), until_promoted(admin, &name)).await?;
-    let streams = counted(status.spec.promotion.map_or(0, |promotion| promotion.terms.len() as u64), "stream");
+
+    note(
+        admin.format,
+        "The promotion has begun. It goes on if this command ends, but expires unless it fences within a minute.",
+    );
+    let status = waiting("waiting for the last records".into(), until_promoted(admin, &name)).await?;
+    let streams = counted(check_writable(admin, &status, true).await?, "stream");
     let line = format!("Promoted mirror {name}: {streams} now taking writes here, with no record lost.");
     print_result(admin.format, &line, json!({ "name": name, "promoted": true, "forced": false }))?;
     note(
         admin.format,
-        "Point producers and consumers here. The source is read-only; a mirror there continues without a copy.",
+        "Point producers and consumers here. These streams are read-only at the source; a mirror there continues without a copy.",
     );
     Ok(())
+}
+
+async fn fetch(admin: &Admin, name: &str) -> Result<MirrorStatus, Failure> {
+    Ok(MirrorStatus::fetch(&admin.client, admin.fetch(name).await?).await?)
+}
+
+/// Returns a status whose streams are all that the mirror selects, and whose source has responded about each.
+async fn until_ready(admin: &Admin, name: &str) -> Result<MirrorStatus, Failure> {
+    let began_ms = wall_ms();
+    loop {
+        let status = fetch(admin, name).await?;
+        check_ready(&status)?;
+        let has_listed = !status.spec.has_pattern() || status.progress.listed_ms > began_ms;
+        if status.spec.promotion.is_some() || (has_listed && status.progress.complete_ms > began_ms) {
+            return Ok(status);
+        }
+        if wall_ms() > began_ms + LAG_MAX.as_millis() as u64 {
+            return Err(not_ready(&status, &format!("it has not caught up within {}", age_text(LAG_MAX))));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// A promotion also ends if a stream is deleted or forced meanwhile. Returns the number of its streams.
+async fn check_writable(admin: &Admin, status: &MirrorStatus, is_lossless: bool) -> Result<u64, Failure> {
+    let namespace = status.resource.name.split_inclusive('/').find(|part| part.ends_with('/')).unwrap_or_default();
+    let streams = Vec::from_iter(status.spec.promotion.iter().flat_map(|promotion| promotion.terms.keys()));
+    for local in &streams {
+        let why = match Site::new(&admin.client, &format!("{namespace}{local}")).find().await.map_err(failure)? {
+            None => "has been deleted",
+            Some(found) if found.mirror.is_some() => "is read-only again",
+            Some(found) if is_lossless && found.first_own_shard > 0 => "was promoted by force, and may lack records",
+            Some(_) => continue,
+        };
+        return Err(Failure::failed(format!(
+            "the promotion of mirror {} is over, but stream {local} {why}",
+            status.resource.name
+        )));
+    }
+    Ok(streams.len() as u64)
 }
 
 fn check_ready(status: &MirrorStatus) -> Result<(), Failure> {
@@ -107,13 +156,16 @@ fn check_ready(status: &MirrorStatus) -> Result<(), Failure> {
         Some(promotion) if promotion.forced => "its forced promotion has begun".to_owned(),
         Some(_) => return Ok(()),
         None if status.state != State::Running => format!("it is not running ({})", status.state),
-        None if status.progress.complete_ms == 0 => "it has not copied all its streams yet".to_owned(),
         None if lag > LAG_MAX => format!("it lags by {}", age_text(lag)),
         None => return Ok(()),
     };
+    Err(not_ready(status, &why))
+}
+
+fn not_ready(status: &MirrorStatus, why: &str) -> Failure {
     let name = &status.resource.name;
     let hint = format!("If the source is lost for good: braid mirror promote {name} --force");
-    Err(Failure::new(Exit::Refused, format!("mirror {name} can't be promoted without a loss now: {why}")).hint(hint))
+    Failure::new(Exit::Refused, format!("mirror {name} can't be promoted without a loss now: {why}")).hint(hint)
 }
 
 fn terms(status: &MirrorStatus) -> Result<BTreeMap<String, u64>, Failure> {
@@ -128,17 +180,18 @@ fn terms(status: &MirrorStatus) -> Result<BTreeMap<String, u64>, Failure> {
     Ok(terms)
 }
 
-async fn until_promoted(admin: &Admin, name: &str) -> Result<(), Failure> {
+async fn until_promoted(admin: &Admin, name: &str) -> Result<MirrorStatus, Failure> {
     let began = Instant::now();
     loop {
-        let status = MirrorStatus::fetch(&admin.client, admin.fetch(name).await?).await?;
+        let status = fetch(admin, name).await?;
         if status.spec.promotion.as_ref().is_some_and(|promotion| promotion.forced) {
             return Err(Failure::failed(format!("somebody has forced the promotion of mirror {name}")));
         }
         if status.is_promoted() {
-            return Ok(());
+            return Ok(status);
         }
-        if began.elapsed() > PROMOTED_WITHIN {
+        let is_stalled = status.state.reason().is_some() && began.elapsed() > STALLED_AFTER;
+        if is_stalled || began.elapsed() > PROMOTED_WITHIN {
             let message = format!("the promotion goes on, and the source may be read-only already ({})", status.state);
             let hint = "Repeat the command to keep waiting. With --force, it ends without the source.";
             return Err(Failure::new(Exit::Unknown, message).hint(hint));
@@ -147,14 +200,12 @@ async fn until_promoted(admin: &Admin, name: &str) -> Result<(), Failure> {
     }
 }
 
-/// `complete_ms` and `readers_ahead` are from the worker's last report.
-async fn force_streams(
-    admin: &Admin,
-    streams: &[String],
-    complete_ms: u64,
-    readers_ahead: &[String],
-) -> Result<(), Failure> {
-    let promoted = try_join_all(streams.iter().map(|stream| force_stream(admin, stream, complete_ms)));
+/// `progress` is the worker's last report.
+async fn force_streams(admin: &Admin, streams: &[String], progress: &MirrorProgress) -> Result<(), Failure> {
+    let readers_ahead = &progress.readers_ahead;
+    // The worker drops a stream that its pattern no longer finds, and its report says nothing about that one.
+    let reported_ms = (progress.streams as usize >= streams.len()).then_some(progress.complete_ms);
+    let promoted = try_join_all(streams.iter().map(|stream| force_stream(admin, stream, reported_ms)));
     let closed = Vec::from_iter(waiting("closing the mirrored shards".into(), promoted).await?.into_iter().flatten());
     if admin.format == Format::Json {
         let shard_json = |closed: &ClosedShard| {
@@ -182,8 +233,11 @@ async fn force_streams(
     Ok(())
 }
 
-async fn force_stream(admin: &Admin, stream: &str, complete_ms: u64) -> Result<Vec<ClosedShard>, Failure> {
+async fn force_stream(admin: &Admin, stream: &str, reported_ms: Option<u64>) -> Result<Vec<ClosedShard>, Failure> {
     let site = Site::new(&admin.client, stream);
+    // A report from before the copy existed is not about it.
+    let mirror = site.describe().await.map_err(failure)?.mirror;
+    let reported_ms = reported_ms.filter(|ms| mirror.is_some_and(|mirror| mirror.since_ms <= *ms));
     let promoted = promote_by_force(&site).await.map_err(failure)?;
     let ends = site.ends(&promoted).await.map_err(failure)?;
     let is_mirrored = |index: &u32| *index < promoted.first_own_shard;
@@ -193,7 +247,7 @@ async fn force_stream(admin: &Admin, stream: &str, complete_ms: u64) -> Result<V
         if !children.iter().any(is_mirrored) {
             let end = ends[index];
             let last_ms = (end.trimmed < end.next).then_some(end.last_time_ms);
-            let complete_ms = last_ms.max((complete_ms > 0).then_some(complete_ms));
+            let complete_ms = last_ms.max(reported_ms);
             closed.push(ClosedShard {
                 stream: stream.to_owned(),
                 shard: ShardId(*index),

@@ -29,6 +29,8 @@ pub const TRANSFER_BYTES_MAX: u64 = 4 << 20;
 pub struct Request<C> {
     /// If it is given, the call is refused for a namesake of that stream.
     pub stream: Option<Identity>,
+    /// The mirror, without its namespace, for which a worker calls its own cluster. The call has the rights of that mirror's owner.
+    pub mirror: Option<String>,
     pub call: C,
 }
 

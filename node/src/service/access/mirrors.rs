@@ -1,43 +1,43 @@
 //! The rights of a worker that runs a mirror.
 //!
 //! Invariant: a pattern may select streams that did not exist when the mirror was created. So each call needs the rights of the
-//! mirror's owner on its own stream or table.
+//! owner of the mirror that it names, on its own stream or table.
 
 use braid_pipeline::{Message, Mirror, Spec};
-use braid_stream::catalog::{Catalog, Resource};
+use braid_stream::catalog::{Catalog, Resource, ResourceKey};
 use braid_stream::name::StreamName;
 
 use super::{AccessControl, TableTarget, Target};
+use crate::access::Principal;
 use crate::call::{Call, Error, Reason};
 
 /// The actions of the calls that only mirrors make.
 pub(super) const ACTIONS: [&str; 3] = ["braid:ReadMirror", "braid:WriteMirror", "braid:SwitchMirror"];
 
 impl AccessControl {
-    /// Checks that the caller has these rights on `target`, or is a worker and runs a mirror of `stream` whose owner has them.
-    pub fn authorize_mirroring(
+    /// Whose rights a call about `stream` has: the caller's, unless that is a worker and names a mirror with an owner.
+    pub fn mirroring_principal(
         &self,
         call: &Call,
         stream: &StreamName,
-        actions: &[&str],
-        target: &Target,
-    ) -> Result<(), Error> {
-        let check =
-            |principal| actions.iter().try_for_each(|action| self.authorize_action(principal, action, target.clone()));
-        let mut owners = Vec::new();
-        if let Some(keys) = &self.keys
-            && self.is_worker(&call.principal)
-        {
-            let stored = self.cluster.in_catalog(|catalog| {
-                Vec::from_iter(mirrors_of(catalog, stream).filter_map(|mirror| mirror.definition.owner.clone()))
-            });
-            owners.extend(stored.iter().filter_map(|owner| keys.owner(owner).ok()));
+        mirror: Option<&str>,
+    ) -> Result<Principal, Error> {
+        let (Some(keys), Some(mirror)) = (&self.keys, mirror) else { return Ok(call.principal.clone()) };
+        if !self.is_worker(&call.principal) {
+            return Ok(call.principal.clone());
         }
-        let checked = match owners.first() {
-            None => check(&call.principal),
-            Some(_) if owners.iter().any(|owner| check(owner).is_ok()) => Ok(()),
-            Some(owner) => check(owner),
-        };
+        let owner = self.cluster.in_catalog(|catalog| {
+            let found = mirrors_of(catalog, stream).find(|(key, _)| key.name.local() == mirror);
+            found.map(|(_, resource)| resource.definition.owner.clone())
+        });
+        match owner.ok_or_else(|| Error::new(Reason::Denied, format!("no such mirror copies stream {stream}")))? {
+            Some(owner) => keys.owner(&owner).map_err(|denied| Error::new(Reason::Denied, denied.to_string())),
+            None => Ok(call.principal.clone()),
+        }
+    }
+
+    pub fn authorize_mirroring(&self, principal: &Principal, actions: &[&str], target: &Target) -> Result<(), Error> {
+        let checked = actions.iter().try_for_each(|action| self.authorize_action(principal, action, target.clone()));
         checked.map_err(|denied| Error::new(Reason::Denied, denied.to_string()))
     }
 
@@ -49,10 +49,12 @@ impl AccessControl {
 }
 
 /// The mirrors whose spec selects this stream.
-pub(super) fn mirrors_of<'a>(catalog: &'a Catalog, stream: &'a StreamName) -> impl Iterator<Item = &'a Resource> {
-    let selecting = catalog.resources().iter().filter(move |(key, resource)| {
+pub(super) fn mirrors_of<'a>(
+    catalog: &'a Catalog,
+    stream: &'a StreamName,
+) -> impl Iterator<Item = (&'a ResourceKey, &'a Resource)> {
+    catalog.resources().iter().filter(move |(key, resource)| {
         let selects = || Mirror::decode(&resource.definition.spec[..]).is_ok_and(|spec| spec.writes(stream.local()));
         key.kind == Mirror::KIND && key.name.namespace() == stream.namespace() && selects()
-    });
-    selecting.map(|(_, resource)| resource)
+    })
 }

@@ -155,7 +155,7 @@ impl AccessControl {
             Target::Resource(key) => iam(&key.kind).is_some_and(|names| names.describe == action.id),
             // The service then checks the rights of the mirror's owner.
             Target::Stream(stream) if mirrors::ACTIONS.contains(&action.id) => {
-                let has_owner = |resource: &Resource| resource.definition.owner.is_some();
+                let has_owner = |(_, resource): (&ResourceKey, &Resource)| resource.definition.owner.is_some();
                 self.cluster.in_catalog(|catalog| mirrors::mirrors_of(catalog, stream).any(has_owner))
             }
             Target::Stream(stream) => {

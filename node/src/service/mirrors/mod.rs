@@ -32,6 +32,7 @@ use super::groups::ConsumerGroups;
 use super::streams::Streams;
 use super::tables::Tables;
 use super::write::Writes;
+use crate::access::Principal;
 use crate::call::{Call, Error, Freshness, MirrorPart, Reason};
 use crate::memory::Memory;
 use crate::routing::StreamRoutes;
@@ -66,7 +67,8 @@ impl Mirrors {
     /// No read counts against the shards' limits, so a mirror that catches up throttles no consumer.
     pub async fn read(&self, call: &Call, name: &StreamName, request: Request<ReadCall>) -> Result<Reply, Error> {
         self.cluster.in_force(Level::MIRRORS).await?;
-        self.authorize(call, name, &["braid:ReadMirror"])?;
+        let principal = &self.access.mirroring_principal(call, name, request.mirror.as_deref())?;
+        self.authorize(principal, name, &["braid:ReadMirror"])?;
         // A description decides what the worker does next. Slices must not wait for the catalog's leader.
         let is_description = matches!(request.call, ReadCall::Describe { .. });
         let freshness = if is_description { Freshness::Fresh } else { Freshness::Known };
@@ -81,20 +83,21 @@ impl Mirrors {
             }),
             ReadCall::Ends => self.ends(call, &routes).await.map(Reply::Ends),
             ReadCall::Slices { from, bytes_max } => {
-                self.authorize(call, name, &["kinesis:GetRecords"])?;
+                self.authorize(principal, name, &["kinesis:GetRecords"])?;
                 self.read_slices(call, &routes, from, bytes_max.min(TRANSFER_BYTES_MAX)).await
             }
             ReadCall::Producers { group, from } => self.ask(call, group, &routes, MirrorPart::Producers(from)).await,
             ReadCall::ConsumerGroups => self.read_consumer_groups(call, name).await,
-            ReadCall::KclLeases { application } => self.read_kcl_leases(call, name, &application).await,
+            ReadCall::KclLeases { application } => self.read_kcl_leases(call, principal, name, &application).await,
         }
     }
 
     pub async fn write(&self, call: &Call, name: &StreamName, request: Request<WriteCall>) -> Result<(), Error> {
         self.cluster.in_force(Level::MIRRORS).await?;
-        self.authorize(call, name, &["braid:WriteMirror", "kinesis:PutRecords"])?;
+        let principal = &self.access.mirroring_principal(call, name, request.mirror.as_deref())?;
+        self.authorize(principal, name, &["braid:WriteMirror", "kinesis:PutRecords"])?;
         if let WriteCall::Create(seed) = request.call {
-            self.authorize(call, name, &["kinesis:CreateStream"])?;
+            self.authorize(principal, name, &["kinesis:CreateStream"])?;
             self.streams.check_region(call, name).await?;
             return self.change(call, MirrorChange::Create { name: name.clone(), seed }).await;
         }
@@ -129,7 +132,7 @@ impl Mirrors {
             }
             WriteCall::ConsumerGroup(group) => self.write_consumer_group(call, name, group).await,
             WriteCall::KclLeases { application, leases } => {
-                self.write_kcl_leases(call, name, &application, leases).await
+                self.write_kcl_leases(call, principal, name, &application, leases).await
             }
         }
     }
@@ -137,7 +140,8 @@ impl Mirrors {
     /// Returns once the catalog has the change. It is complete when the stream is ACTIVE again.
     pub async fn switch(&self, call: &Call, name: &StreamName, request: Request<SwitchCall>) -> Result<(), Error> {
         self.cluster.in_force(Level::MIRRORS).await?;
-        self.authorize(call, name, &["braid:SwitchMirror"])?;
+        let principal = &self.access.mirroring_principal(call, name, request.mirror.as_deref())?;
+        self.authorize(principal, name, &["braid:SwitchMirror"])?;
         let stream = self.find(call, name, request.stream, Freshness::Fresh).await?.stream.id;
         let change = match request.call {
             SwitchCall::Fence { successor, seen_revision } => MirrorChange::Fence { stream, successor, seen_revision },
@@ -146,8 +150,8 @@ impl Mirrors {
         self.change(call, change).await
     }
 
-    fn authorize(&self, call: &Call, stream: &StreamName, actions: &[&str]) -> Result<(), Error> {
-        self.access.authorize_mirroring(call, stream, actions, &Target::Stream(stream.clone()))
+    fn authorize(&self, principal: &Principal, stream: &StreamName, actions: &[&str]) -> Result<(), Error> {
+        self.access.authorize_mirroring(principal, actions, &Target::Stream(stream.clone()))
     }
 
     async fn find(

@@ -15,6 +15,7 @@ use braid_stream::tables::{
 };
 
 use super::Mirrors;
+use crate::access::Principal;
 use crate::call::{Call, Error, GroupCall, GroupReply, Reason, TableCall, TableResult};
 use crate::service::access::Target;
 use crate::service::managed_groups::managing_resource;
@@ -62,10 +63,11 @@ impl Mirrors {
     pub(super) async fn read_kcl_leases(
         &self,
         call: &Call,
+        principal: &Principal,
         stream: &StreamName,
         application: &str,
     ) -> Result<Reply, Error> {
-        let table = self.lease_table(call, stream, application, &["dynamodb:Scan"])?;
+        let table = self.lease_table(principal, stream, application, &["dynamodb:Scan"])?;
         let mut leases = BTreeMap::new();
         let mut after = None;
         loop {
@@ -98,12 +100,13 @@ impl Mirrors {
     pub(super) async fn write_kcl_leases(
         &self,
         call: &Call,
+        principal: &Principal,
         stream: &StreamName,
         application: &str,
         leases: BTreeMap<u32, Option<KclLease>>,
     ) -> Result<(), Error> {
         let actions = ["dynamodb:CreateTable", "dynamodb:PutItem", "dynamodb:DeleteItem"];
-        let table = self.lease_table(call, stream, application, &actions)?;
+        let table = self.lease_table(principal, stream, application, &actions)?;
         let to_write = |(shard, lease): (&u32, &Option<KclLease>)| Write {
             table: table.clone(),
             what: lease.as_ref().map_or_else(|| What::Delete(key(*shard)), |lease| What::Put(to_item(*shard, lease))),
@@ -137,7 +140,7 @@ impl Mirrors {
     /// The stored name of the application's table, which is in its stream's account and region.
     fn lease_table(
         &self,
-        call: &Call,
+        principal: &Principal,
         stream: &StreamName,
         application: &str,
         actions: &[&str],
@@ -150,7 +153,7 @@ impl Mirrors {
         if devices::is_table(&name) {
             return Err(not_leases(application));
         }
-        self.access.authorize_mirroring(call, stream, actions, &Target::Table(table))?;
+        self.access.authorize_mirroring(principal, actions, &Target::Table(table))?;
         Ok(name)
     }
 }

@@ -29,9 +29,9 @@ fn stored_specs_keep_their_bytes() {
         prefix: "p".into(),
         kcl_applications: [("a".into(), "s".into())].into(),
         accepted_gaps_ms: 6,
-        promotion: Some(Promotion { terms: [("s".into(), 7)].into(), forced: true }),
+        promotion: Some(Promotion { terms: [("s".into(), 7)].into(), forced: true, fence_until_ms: 3 }),
     };
-    let golden = b"\n\x01l\x12\x06\n\x01e\x12\x01c\x1a\x01s\"\x01p\x2a\x06\n\x01a\x12\x01s\x30\x06\x3a\x09\n\x05\n\x01s\x10\x07\x10\x01";
+    let golden = b"\n\x01l\x12\x06\n\x01e\x12\x01c\x1a\x01s\"\x01p\x2a\x06\n\x01a\x12\x01s\x30\x06\x3a\x0b\n\x05\n\x01s\x10\x07\x10\x01\x18\x03";
     assert_eq!(mirror.encode_to_vec(), golden);
 
     let cluster = Some(RemoteCluster::default());
@@ -43,8 +43,9 @@ fn stored_specs_keep_their_bytes() {
 #[test]
 fn stored_progress_keeps_its_bytes() {
     let readers_ahead = vec!["r".into()];
-    let mirror = MirrorProgress { complete_ms: 1, streams: 2, readers_ahead, records: 4, slowest: "s".into() };
-    let golden = b"\x3a\x0c\x08\x01\x10\x02\x1a\x01r\x20\x04\x2a\x01s";
+    let mirror =
+        MirrorProgress { complete_ms: 1, streams: 2, readers_ahead, records: 4, slowest: "s".into(), listed_ms: 6 };
+    let golden = b"\x3a\x0e\x08\x01\x10\x02\x1a\x01r\x20\x04\x2a\x01s\x30\x06";
     assert_eq!(Progress { mirror: Some(mirror), ..Progress::default() }.encode_to_vec(), golden);
 
     let shard = KinesisShard { sequence: vec![0x42], number: 2, is_stored: true, complete_s: 4, is_finished: true };

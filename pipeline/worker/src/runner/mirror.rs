@@ -37,9 +37,16 @@ struct MirrorRunner<'a> {
     source: Remote,
 }
 
-/// The running copies, by their names at the source.
 #[derive(Default)]
-struct Copies(Mutex<BTreeMap<String, Running>>);
+struct Copies(Mutex<Selection>);
+
+#[derive(Default)]
+struct Selection {
+    /// By their names at the source.
+    running: BTreeMap<String, Running>,
+    /// These were all selected streams at this time.
+    listed_ms: u64,
+}
 
 /// Stops when it is dropped.
 struct Running {
@@ -100,7 +107,7 @@ impl<'a> MirrorRunner<'a> {
                 Ok(()) => self.candidate.health.clear(Part::Streams),
                 Err(stall) => self.candidate.health.stall(Part::Streams, &stall),
             }
-            sleep(if copies.lock().is_empty() { RETRY_INTERVAL } else { LIST_EVERY }).await;
+            sleep(if copies.lock().running.is_empty() { RETRY_INTERVAL } else { LIST_EVERY }).await;
         }
     }
 
@@ -109,16 +116,19 @@ impl<'a> MirrorRunner<'a> {
             return Ok(());
         }
         let source = self.source.client().await?;
+        let listed_ms = wall_ms();
         let selected = self.select_streams(source, copies).await?;
-        copies.lock().retain(|stream, _| selected.contains(stream));
-        for stream in selected {
-            if !copies.lock().contains_key(&stream) {
-                let copy = Arc::new(self.copy_of(source, &stream).await?);
-                let running = copy.clone();
-                let task = tokio::spawn(async move { running.run().await });
-                copies.lock().insert(stream, Running { copy, task, counted: 0 });
+        let mut new = Vec::new();
+        for stream in &selected {
+            if !copies.has(stream) {
+                new.push((stream.clone(), Arc::new(self.copy_of(source, stream).await?)));
             }
         }
+        // All at once: a report about some of the streams would be taken for one about all.
+        let mut copies = copies.lock();
+        copies.listed_ms = listed_ms;
+        copies.running.retain(|stream, _| selected.contains(stream));
+        copies.running.extend(new.into_iter().map(|(stream, copy)| (stream, Running::start(copy))));
         Ok(())
     }
 
@@ -126,7 +136,7 @@ impl<'a> MirrorRunner<'a> {
     async fn is_promoted(&self) -> bool {
         let Some(promotion) = &self.spec.promotion else { return false };
         for (local, term) in &promotion.terms {
-            let Ok(found) = Site::new(&self.candidate.client, &self.qualified(local)).find().await else {
+            let Ok(found) = self.own_site(local).find().await else {
                 return false;
             };
             if found.and_then(|stream| stream.mirror).is_some_and(|mirror| mirror.term == *term) {
@@ -145,7 +155,7 @@ impl<'a> MirrorRunner<'a> {
         if self.spec.has_pattern() {
             let listed = source.list_streams().await.map_err(|error| Stall::caused_by("at the source", &error))?;
             for stream in listed.into_iter().map(|stream| stream.name).filter(|name| self.spec.reads(name)) {
-                if copies.lock().contains_key(&stream) || self.is_original(source, &stream).await? {
+                if copies.has(&stream) || self.is_original(source, &stream).await? {
                     selected.insert(stream);
                 }
             }
@@ -175,21 +185,19 @@ impl<'a> MirrorRunner<'a> {
             kcl_applications: applications.map(|(application, _)| application.clone()).collect(),
             accepted_gaps_ms: self.spec.accepted_gaps_ms,
             promoted_term: self.spec.promotion.as_ref().map(|promotion| promotion.terms[&local]),
+            fence_until_ms: self.spec.promotion.as_ref().map_or(0, |promotion| promotion.fence_until_ms),
             own_cluster: self.own_cluster().await?,
             memory: self.candidate.context.worker.transfers.clone(),
         };
-        Ok(StreamCopy::new(
-            Site::new(source, stream),
-            Site::new(&self.candidate.client, &self.qualified(&local)),
-            options,
-        ))
+        Ok(StreamCopy::new(Site::new(source, stream), self.own_site(&local), options))
     }
 
     /// The copies are in the mirror's namespace.
-    fn qualified(&self, local: &str) -> String {
-        match self.candidate.resource.name.split_once('/') {
-            Some((namespace, _)) => format!("{namespace}/{local}"),
-            None => local.to_owned(),
+    fn own_site(&self, local: &str) -> Site {
+        let Candidate { client, resource, .. } = self.candidate;
+        match resource.name.split_once('/') {
+            Some((namespace, mirror)) => Site::new(client, &format!("{namespace}/{local}")).for_mirror(mirror),
+            None => Site::new(client, local).for_mirror(&resource.name),
         }
     }
 
@@ -204,13 +212,13 @@ impl<'a> MirrorRunner<'a> {
         let lag = LagGauge(gauge!("braid_mirror_lag_seconds", "name" => resource.name.clone()));
         let is_forced = self.spec.promotion.as_ref().is_some_and(|promotion| promotion.forced);
         loop {
-            let (statuses, records) = copies.take_statuses();
+            let (statuses, records, listed_ms) = copies.take_statuses();
             health.count(Counts { delivered: records, ..Counts::default() });
             match statuses.iter().find_map(|(stream, status)| Some(problem(stream, status.problem.as_ref()?))) {
                 Some(stall) => health.stall(Part::Maintenance, &stall),
                 None => health.clear(Part::Maintenance),
             }
-            let progress = summarize(&statuses, records, &stored);
+            let progress = MirrorProgress { listed_ms, ..summarize(&statuses, records, &stored) };
             let is_over = is_forced || self.is_promoted().await;
             let since_ms = if progress.complete_ms > 0 { progress.complete_ms } else { unix_ms(resource.created) };
             lag.0.set(if is_over { 0.0 } else { wall_ms().saturating_sub(since_ms) as f64 / 1e3 });
@@ -245,20 +253,32 @@ impl Job for MirrorRunner<'_> {
 }
 
 impl Copies {
-    /// Also returns the number of records that were copied since the last call.
-    fn take_statuses(&self) -> (BTreeMap<String, Status>, u64) {
+    /// Also returns the number of records that were copied since the last call, and when the streams were listed.
+    fn take_statuses(&self) -> (BTreeMap<String, Status>, u64, u64) {
         let mut statuses = BTreeMap::new();
         let mut records = 0;
-        for (stream, running) in self.lock().iter_mut() {
+        let mut selection = self.lock();
+        for (stream, running) in &mut selection.running {
             let status = running.copy.status();
             records += status.records - std::mem::replace(&mut running.counted, status.records);
             statuses.insert(stream.clone(), status);
         }
-        (statuses, records)
+        (statuses, records, selection.listed_ms)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Running>> {
+    fn has(&self, stream: &str) -> bool {
+        self.lock().running.contains_key(stream)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Selection> {
         self.0.lock().expect("no panic while locked")
+    }
+}
+
+impl Running {
+    fn start(copy: Arc<StreamCopy>) -> Running {
+        let running = copy.clone();
+        Running { copy, task: tokio::spawn(async move { running.run().await }), counted: 0 }
     }
 }
 
@@ -267,9 +287,9 @@ fn summarize(statuses: &BTreeMap<String, Status>, new_records: u64, stored: &Mir
     let mut progress = MirrorProgress { records: stored.records + new_records, ..stored.clone() };
     let following = statuses.iter().filter(|(_, status)| !status.is_promoted);
     let Some((slowest, status)) = following.min_by_key(|(_, status)| status.complete_ms) else { return progress };
-    progress.streams = statuses.len() as u32;
     progress.slowest = slowest.clone();
     if let Some(complete_ms) = status.complete_ms {
+        progress.streams = statuses.len() as u32;
         progress.complete_ms = complete_ms;
         let readers = statuses.iter().flat_map(|(stream, status)| {
             status.readers_ahead.iter().map(move |reader| format!("{reader} of stream {stream}"))

@@ -70,13 +70,16 @@ impl Sink for StreamSink {
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
         let shard = batch.id.shard();
+        let convert =
+            |writer: &Writer| record::convert(&batch.rows, &self.labels, writer.stream.limits.record_bytes_max);
         let cached = self.idle().remove(&shard).filter(|writer| writer.opened.elapsed() < REOPEN_AFTER);
+        // The stream's limit may have been raised since it was described.
+        let cached = cached.map(|writer| (convert(&writer), writer)).filter(|((_, rejected), _)| rejected.is_empty());
         let is_new = cached.is_none();
-        let writer = match cached {
-            Some(writer) => writer,
-            None => self.open_writer(&shard).await?,
+        let ((mut records, rejected), writer) = match cached {
+            Some(converted) => converted,
+            None => self.open_writer(&shard).await.map(|writer| (convert(&writer), writer))?,
         };
-        let (mut records, rejected) = record::convert(&batch.rows, &self.labels, writer.stream.limits.record_bytes_max);
         if is_new && !batch.id.replay {
             self.check_remembered(&writer, &records, batch.rows[0].arrival_ms)?;
         }
