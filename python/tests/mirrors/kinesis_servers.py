@@ -1,5 +1,6 @@
 """Other projects' servers with Kinesis' API, and a proxy that adds the faults that only AWS has."""
 
+import base64
 import collections
 import contextlib
 import http.client
@@ -71,6 +72,27 @@ class FaultyProxy(http.server.ThreadingHTTPServer):
             return "ProvisionedThroughputExceededException" if operation.startswith("Get") else "LimitExceededException"
         return None
 
+    def rewrite(self, response):
+        return response
+
+
+class AgingProxy(FaultyProxy):
+    """Shows all records as two days old, with the reader that far behind, and leaves out those whose numbers are `hidden`."""
+
+    AGE_S = 2 * 86_400
+    hidden = ()
+
+    def next_fault(self, operation):
+        return None
+
+    def rewrite(self, response):
+        if "Records" not in response:
+            return response
+        kept = [record for record in response["Records"] if int(base64.b64decode(record["Data"])) not in self.hidden]
+        for record in kept:
+            record["ApproximateArrivalTimestamp"] -= self.AGE_S
+        return {**response, "Records": kept, "MillisBehindLatest": self.AGE_S * 1_000}
+
 
 class _Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
@@ -82,7 +104,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.upstream)) as upstream:
                 upstream.request("POST", "/", request, dict(self.headers))
                 response = upstream.getresponse()
-                status, body = response.status, response.read()
+                status, body = response.status, json.dumps(self.server.rewrite(json.load(response))).encode()
         with contextlib.suppress(OSError):
             self.send_response(status)
             self.send_header("content-length", str(len(body)))

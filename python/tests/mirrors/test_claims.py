@@ -22,13 +22,22 @@ def test_a_planned_promotion_takes_a_stream_that_was_just_created(first, second)
     assert "No mirror updates 2 read-only streams" in first.run("doctor")
 
 
-def test_a_deleted_source_stream_is_named_by_the_promotion(first, second):
+def test_a_planned_promotion_changes_nothing_while_a_copy_has_no_source(first, second):
     kept, deleted = first.create("shop-1"), first.create("shop-2")
     second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "shop-*")
     for stream in (kept, deleted):
         wait_until_mirrored(stream, second.stream(stream.name))
     deleted.delete()
-    assert "stream shop-2: the source was deleted" in second.refused("mirror", "promote", "dr")
+    refusal = second.refused("mirror", "promote", "dr")
+    assert "the source was deleted" in refusal or "its source has only 1" in refusal
+    assert not first.json("stream", "describe", "shop-1")["read_only"]
+
+
+def test_a_promotion_takes_no_copy_of_another_mirror(first, second, orders, mirror):
+    second.run("mirror", "create", "all", "--from", first.endpoints[0], "--stream", "*", "--no-wait")
+    wait_until_mirrored(orders, mirror)
+    assert "both select stream orders" in second.refused("mirror", "promote", "all", "--force")
+    assert second.json("stream", "describe", "orders")["read_only"]
 
 
 def test_a_forced_promotion_reports_no_time_for_a_stream_that_the_report_did_not_cover(first, second, link, mirror):
@@ -118,7 +127,7 @@ def test_a_mirror_has_the_rights_of_its_own_creator(tmp_path, first):
         second.run("mirror", "create", "own", "--from", rogue.endpoints[0], "--stream", "shop-9", key_file=low)
 
         # The rights that docs/operate/second-site.md lists.
-        actions = ["braid:*Mirror", "braid:DescribeConsumerGroups", "kinesis:ListStreams"]
+        actions = ["braid:*Mirror*", "braid:DescribeConsumerGroups", "kinesis:ListStreams"]
         key = second.create_key("operator", policy(*actions, "kinesis:CreateStream", "kinesis:PutRecords"))
         second.run("mirror", "create", "dr", "--from", link.endpoints, "--stream", "shop-*", key_file=key)
         wait_until_mirrored(first.stream("shop-1"), second.stream("shop-1"))

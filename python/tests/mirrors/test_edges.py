@@ -117,10 +117,11 @@ def test_a_raised_limit_and_a_rewind_take_effect(first, second, link):
     second.run(*forward(link))
     write(orders, range(10))
     wait_for("the first records have arrived", lambda: count(gathered) == 10)
-    for site, name in ((first, "all"), (second, "orders")):
-        site.run("stream", "update", name, "--max-record-bytes", "2MiB")
+    second.run("stream", "update", "orders", "--max-record-bytes", "2MiB")
     with orders.producer() as producer:
         producer.put("large", bytes(3 << 19))
+    second.wait_until_stopped("delivery", "up", "--max-record-bytes")
+    first.run("stream", "update", "all", "--max-record-bytes", "2MiB")
     wait_for("the large record has arrived", lambda: count(gathered) == 11)
 
     second.run("delivery", "reset", "up", "--to", "trim-horizon", "--yes")

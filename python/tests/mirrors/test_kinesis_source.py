@@ -6,7 +6,7 @@ import boto3
 import pytest
 from cluster import wait_for
 from counting import assert_once_and_in_order, records, reshard, stored, write
-from kinesis_servers import FaultyProxy, server
+from kinesis_servers import AgingProxy, FaultyProxy, server
 from sites import count
 
 
@@ -127,3 +127,30 @@ def test_braids_own_api_is_a_source_but_not_for_itself(first, second):
     keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
     client = boto3.client("kinesis", "us-east-1", endpoint_url=f"http://{first.endpoints[0]}", **keys)
     assert_copied(client, orders, 2_000)
+
+
+def test_records_without_a_key_are_copied(first, second):
+    keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
+    client = boto3.client("kinesis", "us-east-1", endpoint_url=f"http://{first.endpoints[0]}", **keys)
+    client.create_stream(
+        StreamName="orders", StreamModeDetails={"StreamMode": "ON_DEMAND"}, RecordDistributionStrategy="AUTO"
+    )
+    until_active(client)
+    client.put_records(StreamName="orders", Records=[{"Data": str(number)} for number in range(100)])
+    orders = second.create("orders")
+    second.run(*create_source(second, first.ports[0]))
+    wait_for("all is copied", lambda: count(orders) == 100)
+    assert sorted(stored(orders)) == list(range(100))
+
+
+def test_an_iterator_that_retention_overtakes_stops_the_source(second, kinesis):
+    """kinesalite removes nothing, so the proxy makes the records old, and then hides the first ones."""
+    orders = second.create("orders")
+    put(kinesis.client, range(100))
+    with AgingProxy(kinesis.port) as proxy:
+        second.run(*create_source(second, proxy.port))
+        wait_for("the old records are copied", lambda: count(orders) == 100)
+        proxy.hidden = range(150)
+        put(kinesis.client, range(100, 200))
+        second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
+    assert sorted(stored(orders)) == list(range(100))

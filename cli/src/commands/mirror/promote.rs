@@ -12,7 +12,7 @@ use braid_admin::text::{age_text, counted};
 use braid_client::{Secrets, ShardId};
 use braid_env::time::wall_ms;
 use braid_mirror::{Site, promote_by_force};
-use braid_pipeline::{Mirror, MirrorProgress, Promotion};
+use braid_pipeline::{Mirror, MirrorProgress, Promotion, Spec};
 use braid_stream::ShardState;
 use futures_util::future::try_join_all;
 use serde_json::json;
@@ -84,7 +84,7 @@ pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<()
     }
     let terms = match &status.spec.promotion {
         Some(begun) => begun.terms.clone(),
-        None => terms(&status)?,
+        None => terms(admin, &status, force).await?,
     };
     let promotion = Promotion { terms, forced: force, fence_until_ms: wall_ms() + FENCED_WITHIN_MS };
     let spec = Mirror { promotion: Some(promotion), ..status.spec.clone() };
@@ -168,7 +168,7 @@ fn not_ready(status: &MirrorStatus, why: &str) -> Failure {
     Failure::new(Exit::Refused, format!("mirror {name} can't be promoted without a loss now: {why}")).hint(hint)
 }
 
-fn terms(status: &MirrorStatus) -> Result<BTreeMap<String, u64>, Failure> {
+async fn terms(admin: &Admin, status: &MirrorStatus, force: bool) -> Result<BTreeMap<String, u64>, Failure> {
     let term = |(name, role): (&String, &StreamRole)| match role {
         StreamRole::Mirror { term } => Some((name.rsplit('/').next()?.to_owned(), *term)),
         _ => None,
@@ -176,6 +176,30 @@ fn terms(status: &MirrorStatus) -> Result<BTreeMap<String, u64>, Failure> {
     let terms: BTreeMap<String, u64> = status.streams.iter().filter_map(term).collect();
     if terms.is_empty() {
         return Err(Failure::new(Exit::Refused, format!("mirror {} has no stream to promote", status.resource.name)));
+    }
+    let refused = |why: String| {
+        let hint =
+            "Delete a copy that you don't need. To promote one alone: braid mirror promote --force --stream STREAM";
+        Err(Failure::new(Exit::Refused, why).hint(hint))
+    };
+    let name = &status.resource.name;
+    let namespace = |name: &str| name.rsplit_once('/').map(|(namespace, _)| namespace.to_owned());
+    for other in admin.resources.list().await? {
+        let is_rival = other.name != *name && namespace(&other.name) == namespace(name);
+        let spec = Mirror::from_bytes(&other.spec).ok().filter(|spec| is_rival && spec.promotion.is_none());
+        if let Some(stream) = spec.and_then(|spec| terms.keys().find(|stream| spec.writes(stream))) {
+            return refused(format!(
+                "mirrors {name} and {} both select stream {stream}: change one of them",
+                other.name
+            ));
+        }
+    }
+    let followed = status.progress.streams as usize;
+    if !force && terms.len() > followed {
+        return refused(format!(
+            "mirror {name} has {} copies, and its source has only {followed} of these streams",
+            terms.len()
+        ));
     }
     Ok(terms)
 }

@@ -218,7 +218,7 @@ impl<'a> MirrorRunner<'a> {
                 Some(stall) => health.stall(Part::Maintenance, &stall),
                 None => health.clear(Part::Maintenance),
             }
-            let progress = MirrorProgress { listed_ms, ..summarize(&statuses, records, &stored) };
+            let progress = summarize(&statuses, listed_ms, records, &stored);
             let is_over = is_forced || self.is_promoted().await;
             let since_ms = if progress.complete_ms > 0 { progress.complete_ms } else { unix_ms(resource.created) };
             lag.0.set(if is_over { 0.0 } else { wall_ms().saturating_sub(since_ms) as f64 / 1e3 });
@@ -283,12 +283,18 @@ impl Running {
 }
 
 /// While the source has not responded about a stream, what an earlier worker has stored is the best that is known.
-fn summarize(statuses: &BTreeMap<String, Status>, new_records: u64, stored: &MirrorProgress) -> MirrorProgress {
+fn summarize(
+    statuses: &BTreeMap<String, Status>,
+    listed_ms: u64,
+    new_records: u64,
+    stored: &MirrorProgress,
+) -> MirrorProgress {
     let mut progress = MirrorProgress { records: stored.records + new_records, ..stored.clone() };
     let following = statuses.iter().filter(|(_, status)| !status.is_promoted);
     let Some((slowest, status)) = following.min_by_key(|(_, status)| status.complete_ms) else { return progress };
     progress.slowest = slowest.clone();
     if let Some(complete_ms) = status.complete_ms {
+        progress.listed_ms = listed_ms;
         progress.streams = statuses.len() as u32;
         progress.complete_ms = complete_ms;
         let readers = statuses.iter().flat_map(|(stream, status)| {
@@ -326,7 +332,7 @@ mod tests {
             (nth.to_string(), status)
         };
         let stored = MirrorProgress { complete_ms: stored_ms, ..MirrorProgress::default() };
-        summarize(&streams.iter().enumerate().map(status).collect(), 0, &stored).complete_ms
+        summarize(&streams.iter().enumerate().map(status).collect(), 0, 0, &stored).complete_ms
     }
 
     #[test]

@@ -81,7 +81,8 @@ pub struct Page {
 #[serde(rename_all = "PascalCase")]
 pub struct Record {
     pub sequence_number: String,
-    pub partition_key: String,
+    /// A stream that distributes its records evenly may have some without one.
+    pub partition_key: Option<String>,
     #[serde(deserialize_with = "base64")]
     pub data: Bytes,
     /// In seconds.
@@ -224,6 +225,13 @@ impl Api {
             request = request.header(name, value);
         }
         request.header("authorization", signed.authorization(&self.key_id, &self.secret))
+    }
+}
+
+impl Summary {
+    /// Kinesis keeps records for a year at most.
+    pub fn retention_s(&self) -> u64 {
+        self.retention_period_hours.min(8_760) * 3_600
     }
 }
 

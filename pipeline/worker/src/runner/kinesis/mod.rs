@@ -102,7 +102,7 @@ impl<'a> Session<'a> {
         let mut progress = stored.clone();
         let summary = source.api.summary().await?;
         let created_s = summary.stream_creation_timestamp as u64;
-        let retention_s = summary.retention_period_hours * 3_600;
+        let retention_s = summary.retention_s();
 
         let accepted_version = source.spec.resolutions.unwrap_or_default().accept_loss_version;
         let is_resolved = accepted_version > progress.resolved_version;
@@ -169,7 +169,7 @@ impl<'a> Session<'a> {
         let api = &self.source.api;
         let shards = api.shards().await?;
         let summary = api.summary().await?;
-        *self.retention_s.lock().expect("no panic while locked") = summary.retention_period_hours * 3_600;
+        *self.retention_s.lock().expect("no panic while locked") = summary.retention_s();
         let mut listed = BTreeMap::new();
         for shard in shards {
             listed.insert(shard_number(&shard.shard_id)?, shard);

@@ -47,7 +47,8 @@ impl ShardCopy<'_> {
             let began = Instant::now();
             let reserved = source.candidate.context.worker.transfers.reserve(GET_BYTES_MAX).await;
             let asked_s = wall_ms() / 1_000;
-            let Some(page) = source.api.records(&iterator).await? else {
+            let page = source.api.records(&iterator).await?;
+            let Some(page) = page.filter(|page| !self.may_be_overtaken(page)) else {
                 drop(reserved);
                 sleep_until(began + BUSY_PAUSE).await;
                 iterator = self.new_iterator().await?;
@@ -64,6 +65,13 @@ impl ShardCopy<'_> {
             iterator = next;
             sleep_until(began + if is_idle { IDLE_PAUSE } else { BUSY_PAUSE }).await;
         }
+    }
+
+    /// An iterator silently passes over records that retention removes. Only a new one, at the anchor, shows whether it has.
+    fn may_be_overtaken(&self, page: &Page) -> bool {
+        let complete_s = self.update(|position| position.complete_s);
+        let is_expired = (1..self.session.horizon().expired_s).contains(&complete_s);
+        self.next_number.is_some() && !page.records.is_empty() && is_expired
     }
 
     async fn new_iterator(&mut self) -> Result<String, Stall> {
@@ -98,8 +106,12 @@ impl ShardCopy<'_> {
             self.session.progress().records += count;
             self.session.source.candidate.health.count(Counts { delivered: count, ..Counts::default() });
         }
-        if is_at_tip {
-            self.update(|position| position.complete_s = position.complete_s.max(asked_s - VISIBLE_WITHIN_S));
+        let behind_s = if is_at_tip { Some(0) } else { page.millis_behind_latest.map(|ms| (ms / 1e3).ceil() as u64) };
+        if let Some(behind_s) = behind_s
+            && (is_at_tip || page.records.is_empty())
+        {
+            let complete_s = (asked_s - VISIBLE_WITHIN_S).saturating_sub(behind_s);
+            self.update(|position| position.complete_s = position.complete_s.max(complete_s));
         }
         Ok(())
     }
@@ -138,13 +150,16 @@ impl ShardCopy<'_> {
     }
 
     fn to_put(&self, record: &Record, number: u64) -> PutRecord {
-        // Kinesis does not return an explicit hash key. Records that had one keep their order by sharing their shard's first key.
+        let key = record.partition_key.as_ref().unwrap_or(&record.sequence_number);
+        // Kinesis does not return an explicit hash key. Records that must have had one go to their shard's first key.
         let range = self.shard.hash_key_range;
-        let is_by_key = range.contains(HashKey::of_partition_key(&record.partition_key));
+        let is_by_key = record.partition_key.is_none() || range.contains(HashKey::of_partition_key(key));
         let explicit = (!is_by_key).then(|| range.start());
-        let put = PutRecord::new(&record.partition_key, record.data.clone()).explicit_hash_key(explicit).number(number);
+        let put = PutRecord::new(key, record.data.clone()).explicit_hash_key(explicit).number(number);
         let arrival_ms = (record.approximate_arrival_timestamp * 1e3).round() as u64;
-        match Metadata::builder().producer_time_ms(arrival_ms).build() {
+        let metadata = Metadata::builder().producer_time_ms(arrival_ms);
+        let metadata = if record.partition_key.is_none() { metadata.no_key() } else { metadata };
+        match metadata.build() {
             Ok(metadata) => put.with_metadata(metadata),
             Err(_) => put,
         }

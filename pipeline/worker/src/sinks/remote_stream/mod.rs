@@ -70,20 +70,18 @@ impl Sink for StreamSink {
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
         let shard = batch.id.shard();
-        let convert =
-            |writer: &Writer| record::convert(&batch.rows, &self.labels, writer.stream.limits.record_bytes_max);
         let cached = self.idle().remove(&shard).filter(|writer| writer.opened.elapsed() < REOPEN_AFTER);
-        // The stream's limit may have been raised since it was described.
-        let cached = cached.map(|writer| (convert(&writer), writer)).filter(|((_, rejected), _)| rejected.is_empty());
         let is_new = cached.is_none();
-        let ((mut records, rejected), writer) = match cached {
-            Some(converted) => converted,
-            None => self.open_writer(&shard).await.map(|writer| (convert(&writer), writer))?,
+        let writer = match cached {
+            Some(writer) => writer,
+            None => self.open_writer(&shard).await?,
         };
+        let (mut records, rejected) = record::convert(&batch.rows, &self.labels);
         if is_new && !batch.id.replay {
             self.check_remembered(&writer, &records, batch.rows[0].arrival_ms)?;
         }
         records.retain(|record| !writer.producer.has_stored(record));
+        self.check_sizes(&writer, &records)?;
         self.send(&writer.producer, records).await?;
 
         let mut idle = self.idle();
@@ -127,6 +125,17 @@ impl StreamSink {
              before the outage may be stored twice",
             age_ms / 3_600_000,
             remembered_ms / 3_600_000,
+            self.stream
+        )))
+    }
+
+    /// The limit may change between two attempts at a batch. A row that only the first one had set aside would then look stored.
+    fn check_sizes(&self, writer: &Writer, records: &[PutRecord]) -> Result<(), Stall> {
+        let limit = writer.stream.limits.record_bytes_max;
+        let Some(size) = records.iter().map(record::size).find(|size| *size > limit) else { return Ok(()) };
+        Err(Stall(format!(
+            "a record has {size} bytes with its headers, and the other cluster's stream takes {limit}. Raise that there: \
+             braid stream update {} --max-record-bytes SIZE",
             self.stream
         )))
     }

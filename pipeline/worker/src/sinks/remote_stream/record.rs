@@ -2,6 +2,7 @@
 
 use braid_client::{Metadata, MetadataError, PutRecord};
 use braid_runner::batch::{Rejection, Row};
+use braid_stream::limits::RECORD_BYTES_CEILING;
 
 use super::STEP;
 
@@ -21,15 +22,15 @@ pub struct Labels {
 }
 
 /// Returns the records in order, and the rows that the other cluster would never take.
-pub fn convert(rows: &[Row], labels: &Labels, record_bytes_max: u64) -> (Vec<PutRecord>, Vec<Rejection>) {
+pub fn convert(rows: &[Row], labels: &Labels) -> (Vec<PutRecord>, Vec<Rejection>) {
     let mut records = Vec::with_capacity(rows.len());
     let mut rejected = Vec::new();
     for siblings in rows.chunk_by(|a, b| a.offset == b.offset) {
         for (row, nth) in siblings.iter().zip(0..) {
             match to_record(row, nth, labels) {
-                Ok(record) if size(&record) <= record_bytes_max => records.push(record),
+                Ok(record) if size(&record) <= RECORD_BYTES_CEILING => records.push(record),
                 Ok(record) => {
-                    let why = format!("it has {} bytes; the other stream takes {record_bytes_max}", size(&record));
+                    let why = format!("it has {} bytes; no stream takes over {RECORD_BYTES_CEILING}", size(&record));
                     rejected.push(row.reject(STEP, "RecordTooLarge", why));
                 }
                 Err((code, why)) => rejected.push(row.reject(STEP, code, why)),
