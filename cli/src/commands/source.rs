@@ -30,7 +30,7 @@ pub enum Command {
     ///   braid source create shop --from postgres://braid@db.example/shop \
     ///     --table 'public.*' --stream shop --copy-to postgres://braid@dw.example/dw
     ///   braid source create aws --stream orders --remote-key-file aws.key \
-    ///     --from kinesis+https://kinesis.eu-west-1.amazonaws.com/orders
+    ///     --from kinesis+https://HOST/orders
     #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
     #[command(mut_arg("from", |from| from.required(true)))]
     #[command(mut_arg("remove_table", |flag| flag.hide(true)))]

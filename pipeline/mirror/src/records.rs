@@ -21,7 +21,10 @@ use crate::session::Session;
 use crate::{MirrorError, lineage};
 
 /// The transfers of one stream's backlog at a time. At a round trip of 100 ms, they carry over 200 MB/s.
-const BACKLOG_TRANSFERS: usize = 8;
+const BACKLOG_TRANSFERS: usize = 32;
+
+/// A response beyond the client's HTTP/2 window of 1 MiB takes further round trips, and holds its memory all that time.
+const BACKLOG_BYTES_MAX: u64 = 960 << 10;
 
 /// The most that a poll reads. What is left makes its shards a backlog.
 const POLL_BYTES: u64 = 512 << 10;
@@ -73,7 +76,7 @@ impl TransferMemory {
     /// The size of the next transfers, after one with `bytes` that `took` so long.
     fn resize(&self, bytes: u64, took: Duration) -> u64 {
         if took < TRANSFER_TIME {
-            self.transfer_bytes_max.min(2 * bytes)
+            self.transfer_bytes_max.min(BACKLOG_BYTES_MAX).min(2 * bytes)
         } else if took > 3 * TRANSFER_TIME {
             TRANSFER_BYTES_MIN.max(bytes / 2)
         } else {

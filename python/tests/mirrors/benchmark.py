@@ -1,9 +1,10 @@
 """Measures a mirror's lag, backlog and planned switch, with TLS and 80 ms between two clusters of three nodes.
 
-BRAID_PROGRAM=target/release/braid PYTHONPATH=python/tests ./scripts/python-run python/tests/mirrors/benchmark.py
+cd python/tests; BRAID_PROGRAM=../../target/release/braid ../../scripts/python-run -m mirrors.benchmark
 """
 
 import contextlib
+import os
 import re
 import statistics
 import subprocess
@@ -14,9 +15,9 @@ from pathlib import Path
 
 import braid
 from cluster import BOUND_S, wait_for
-from links import Link
 from manual import ROOT
-from sites import Site
+from mirrors.links import Link
+from mirrors.sites import Site
 
 ROUNDS = 3
 SHARDS = 16
@@ -49,12 +50,14 @@ def backlog(first, second, name):
     """Returns the direct write rate, and the rate at which the mirror copies those records."""
     second.run("mirror", "pause", name)
     bench = first.json("bench", "--stream", name, "--duration=10s", "--warm-up=0s", "--no-verify")
-    began = time.monotonic()
     second.run("mirror", "resume", name, "--no-wait")
+    # A worker takes a second or two to begin, however large the backlog is.
+    copied_before = wait_for("the worker has begun", lambda: second.status(name)["records"])
+    began = time.monotonic()
     while second.status(name)["records"] < bench["acked"]:
         assert time.monotonic() < began + 5 * BOUND_S
         time.sleep(0.25)
-    return bench["records_per_second"], bench["acked"] / (time.monotonic() - began)
+    return bench["records_per_second"], (bench["acked"] - copied_before) / (time.monotonic() - began)
 
 
 def lags_ms(mirror):
@@ -99,9 +102,6 @@ def main(directory):
         key = first.create_key("mirror", (ROOT / "packaging/mirror-policy.json").read_text().replace("STREAM", "*"))
         source = ("--from", link.endpoints, "--remote-ca", first.credentials["ca"], "--remote-key-file", key)
         for nth in range(ROUNDS):
-            with mirrored(first, second, source, f"backlog-{nth}") as (stream, _):
-                direct, copied = backlog(first, second, stream.name)
-            print(f"backlog: {copied:,.0f} records/s, {copied / direct:.2f} of the direct {direct:,.0f}", flush=True)
             with mirrored(first, second, source, f"live-{nth}") as (stream, mirror), steady_load(first, stream.name):
                 lags = lags_ms(mirror)
                 percentiles = statistics.quantiles(lags, n=100)
@@ -109,10 +109,17 @@ def main(directory):
                     f"lag at {len(lags) / 20:,.0f} records/s: p50 {percentiles[49]:.0f} ms, p99 {percentiles[98]:.0f} ms"
                 )
                 print(f"planned switch: writers pause for {switch_pause(second, stream, mirror):.2f} s", flush=True)
+        # Last, because the disk stays busy with a backlog's gigabytes.
+        for nth in range(ROUNDS):
+            with mirrored(first, second, source, f"backlog-{nth}") as (stream, _):
+                direct, copied = backlog(first, second, stream.name)
+            print(f"backlog: {copied:,.0f} records/s, {copied / direct:.2f} of the direct {direct:,.0f}", flush=True)
         peak_kib = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{second.worker.pid}/status").read_text())[1]
         print(f"the worker's peak memory: {int(peak_kib) >> 10} MiB, with memory_bytes = {MEMORY_MIB} MiB")
 
 
 if __name__ == "__main__":
+    # A node would take it for a setting.
+    del os.environ["BRAID_PROGRAM"]
     with tempfile.TemporaryDirectory() as temporary:
         main(Path(temporary))

@@ -28,7 +28,7 @@ use crate::output::{Format, note, print_result, waiting};
 ///
 /// Examples:
 ///   braid mirror fence orders
-///   braid mirror fence orders --from https://site-b.example:7070 --export tail.jsonl
+///   braid mirror fence orders --from https://site-b:7070 --export tail.jsonl
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {

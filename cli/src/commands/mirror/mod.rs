@@ -28,7 +28,7 @@ pub enum Command {
     /// The copies have the same shards and sequence numbers. Schemas, producers' numbers and consumers' positions follow.
     ///
     /// Examples:
-    ///   braid mirror create dr --from https://site-a.example:7070 --stream orders \
+    ///   braid mirror create dr --from https://site-a:7070 --stream orders \
     ///     --remote-ca site-a.pem --remote-key-file site-a.key
     ///   braid mirror create dr --from 10.1.0.1:7070,10.1.0.2:7070 --stream 'shop-*'
     #[command(verbatim_doc_comment)]

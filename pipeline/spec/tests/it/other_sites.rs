@@ -9,7 +9,7 @@ fn cluster() -> Option<RemoteCluster> {
 }
 
 fn level<S: Spec>(spec: &S) -> u32 {
-    Kind::named(S::KIND).unwrap().level(&check(spec, None).unwrap().spec).0.into()
+    Kind::named(S::KIND).unwrap().level(&check(spec, None).unwrap().spec).0
 }
 
 #[test]
