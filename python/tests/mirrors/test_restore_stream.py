@@ -53,6 +53,7 @@ def test_an_encrypted_stream_goes_to_another_cluster_with_the_old_key(tmp_path):
         old.run("backup", "create", tmp_path / "backup")
         restore = ("backup", "restore-stream", tmp_path / "backup", "orders")
         assert "--cluster-key" in new.refused(*restore)
+        assert "is not the key" in new.refused(*restore, "--cluster-key", next(new.directory.rglob("cluster.key")))
         new.run(*restore, "--cluster-key", next(old.directory.rglob("cluster.key")))
         assert contents(new.stream("orders")) == contents(old.stream("orders"))
 

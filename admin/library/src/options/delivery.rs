@@ -3,7 +3,7 @@
 use braid_client::Client;
 use braid_pipeline::{Delivery, Files, Format};
 
-use super::destination::{ServerFlags, apply_url, buckets, files, http, iceberg, postgres, search};
+use super::destination::{ServerFlags, apply_url, buckets, files, http, iceberg, postgres, remote_stream, search};
 use super::files::{FileFlags, apply_copy, omit_partition_columns};
 use super::tables::TableFlags;
 use super::{OptionsError, Reset, clear, refuse, set};
@@ -122,6 +122,12 @@ impl DeliveryOptions {
         ("s3-key", |spec| buckets(spec).iter().any(Option::is_some)),
         ("password", |spec| postgres(spec).is_some() || search(spec).is_some()),
         ("remote-key", |spec| spec.remote_stream().is_some()),
+        ("remote-ca", |spec| {
+            let cluster = remote_stream(spec).and_then(|remote| remote.cluster.as_mut());
+            cluster.is_some_and(|cluster| clear(&mut cluster.ca))
+        }),
+        ("origin", |spec| remote_stream(spec).is_some_and(|remote| clear(&mut remote.origin))),
+        ("bandwidth", |spec| remote_stream(spec).is_some_and(|remote| clear(&mut remote.bytes_per_s))),
         ("token", |spec| http(spec).is_some() || iceberg(spec).is_some()),
         ("signing-secret", |spec| http(spec).is_some_and(|http| std::mem::take(&mut http.signed))),
         ("table-schema", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.schema))),

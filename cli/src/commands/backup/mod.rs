@@ -222,10 +222,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     let backup = choose_backup(&store, args.backup.as_deref(), args.cluster).await?;
     let (node, others) = (config.node_id, config.cluster.len() - 1);
     let catalog = store.catalog(&backup).await?;
-    let cluster_keys = match &config.cluster_key {
-        Some(path) => Some(ClusterKeys::open(path).await.map_err(|error| Failure::usage(error.to_string()))?),
-        None => None,
-    };
+    let cluster_keys = open_cluster_keys(config.cluster_key.as_deref()).await?;
     let tables = waiting("reading the lease tables".into(), replay_tables(&store, &backup)).await?;
     let missing = missing_cluster_key(&backup, &catalog, &tables, cluster_keys);
     if !missing.is_empty() && !args.allow_missing_cluster_key {
@@ -282,6 +279,11 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         ))?;
     }
     Ok(())
+}
+
+async fn open_cluster_keys(file: Option<&Path>) -> Result<Option<ClusterKeys>, Failure> {
+    let Some(file) = file else { return Ok(None) };
+    ClusterKeys::open(file).await.map(Some).map_err(|error| Failure::usage(error.to_string()))
 }
 
 fn missing_cluster_key(

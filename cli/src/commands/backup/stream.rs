@@ -6,7 +6,7 @@
 //! So the stream gets what a whole restore gives it: the same sequence numbers, new shards for new records, and its producers' numbers
 //! and consumers' positions.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +14,11 @@ use braid_admin::text::counted;
 use braid_client::{Client, StreamSettings};
 use braid_mirror::{Options, Site, StreamCopy, TransferMemory, promote_by_force};
 use braid_stream::StreamName;
+use braid_stream::catalog::Catalog;
 use serde_json::json;
 
-use super::Location;
 use super::scratch::{FormerSettings, Scratch};
+use super::{Location, open_cluster_keys};
 use crate::commands::mirror::failure;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -35,7 +36,7 @@ const POLL: Duration = Duration::from_millis(100);
 ///
 /// Examples:
 ///   braid backup restore-stream /mnt/backups orders
-///   braid backup restore-stream /mnt/backups orders --as orders-monday --backup NAME
+///   braid backup restore-stream /mnt/backups orders --as monday --backup NAME
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -71,16 +72,10 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let store = args.location.open()?;
     let backup = store.open(args.backup.as_deref()).await?;
     let catalog = store.catalog(&backup).await?;
-    let Some(stream) = catalog.stream(&name) else {
+    if catalog.stream(&name).is_none() {
         return Err(Failure::new(Exit::NotFound, format!("backup {} has no stream {name}", backup.name())));
-    };
-    if catalog.stream_key(stream.id, catalog.current_key(stream.id).unwrap_or(0)).is_some()
-        && args.cluster_key.is_none()
-    {
-        return Err(Failure::usage(format!(
-            "stream {name} is encrypted: give the old cluster's key with --cluster-key"
-        )));
     }
+    check_cluster_key(&catalog, &name, backup.taken_ms, args.cluster_key.as_deref()).await?;
 
     let former = FormerSettings {
         cluster_key: args.cluster_key.as_deref(),
@@ -99,6 +94,24 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let line = format!("Restored stream {new_name} from {}: {}.", backup.name(), counted(records, "record"));
     print_result(format, &line, json!({ "stream": new_name, "backup": backup.name(), "records": records }))?;
     removed
+}
+
+/// Refuses before the backup is unpacked, if the stream's records could not be decrypted.
+async fn check_cluster_key(
+    catalog: &Catalog,
+    name: &StreamName,
+    taken_ms: u64,
+    file: Option<&Path>,
+) -> Result<(), Failure> {
+    let keys = open_cluster_keys(file).await?;
+    let missing = catalog.missing_cluster_key(|key| keys.as_ref().is_some_and(|keys| keys.has(key)), taken_ms);
+    if ![missing.streams, missing.formerly_encrypted].concat().contains(&name.to_string()) {
+        return Ok(());
+    }
+    Err(Failure::usage(match file {
+        Some(file) => format!("--cluster-key {} is not the key that stream {name} was encrypted with", file.display()),
+        None => format!("stream {name} is or was encrypted: give the old cluster's key with --cluster-key"),
+    }))
 }
 
 /// Returns the number of records.

@@ -27,6 +27,7 @@ fn example(flag: &str) -> &'static str {
     match flag {
         "every" | "retry-for" | "keep-snapshots" | "function-timeout" => "7s",
         "batch-bytes" | "function-batch-bytes" => "7KiB",
+        "bandwidth" => "7MiB",
         "function-retries" => "7",
         "format" => "raw",
         "compression" => "zstd",
@@ -51,6 +52,7 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
         "--to postgres://u@db.example/d --table t --upsert id",
         "--to opensearch+https://search.example/clicks",
         "--to https://app.example",
+        "--to braid+https://centre.example/clicks",
     ] {
         let base = created(destination).unwrap();
         for flag in Line::command().get_arguments().filter_map(|argument| argument.get_long()) {

@@ -30,7 +30,7 @@ pub enum Command {
     /// Examples:
     ///   braid mirror create dr --from https://site-a:7070 --stream orders \
     ///     --remote-ca site-a.pem --remote-key-file site-a.key
-    ///   braid mirror create dr --from 10.1.0.1:7070,10.1.0.2:7070 --stream 'shop-*'
+    ///   braid mirror create dr --from 10.1.0.1,10.1.0.2 --stream 'shop-*'
     #[command(verbatim_doc_comment)]
     #[command(mut_arg("from", |from| from.required(true)), mut_arg("stream", |stream| stream.required(true)))]
     #[command(mut_arg("remove_stream", |flag| flag.hide(true)), mut_arg("remove_kcl", |flag| flag.hide(true)))]
@@ -83,7 +83,7 @@ pub enum Command {
 
 #[derive(clap::Args)]
 pub struct Flags {
-    /// The source's nodes, separated by commas: [https://]HOST:PORT. The worker connects to these alone
+    /// The source's nodes, separated by commas: [https://]HOST[:PORT]. The worker connects to these alone
     #[arg(long, value_name = "ENDPOINTS")]
     from: Option<String>,
     /// Add a stream, or all that match a pattern such as 'shop-*'; repeat it for several
