@@ -77,10 +77,11 @@ class FaultyProxy(http.server.ThreadingHTTPServer):
 
 
 class AgingProxy(FaultyProxy):
-    """Shows all records as two days old, with the reader that far behind, and leaves out those whose numbers are `hidden`."""
+    """Shows all records as two days old, with the reader `behind_s` behind, and leaves out those whose numbers are `hidden`."""
 
     AGE_S = 2 * 86_400
     hidden = ()
+    behind_s = AGE_S
 
     def next_fault(self, operation):
         return None
@@ -91,7 +92,7 @@ class AgingProxy(FaultyProxy):
         kept = [record for record in response["Records"] if int(base64.b64decode(record["Data"])) not in self.hidden]
         for record in kept:
             record["ApproximateArrivalTimestamp"] -= self.AGE_S
-        return {**response, "Records": kept, "MillisBehindLatest": self.AGE_S * 1_000}
+        return {**response, "Records": kept, "MillisBehindLatest": self.behind_s * 1_000}
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):

@@ -154,3 +154,15 @@ def test_an_iterator_that_retention_overtakes_stops_the_source(second, kinesis):
         put(kinesis.client, range(100, 200))
         second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
     assert sorted(stored(orders)) == list(range(100))
+
+
+def test_an_overtaken_iterator_that_finds_no_more_records_stops_the_source_too(second, kinesis):
+    orders = second.create("orders")
+    put(kinesis.client, range(100))
+    with AgingProxy(kinesis.port) as proxy:
+        second.run(*create_source(second, proxy.port))
+        wait_for("the old records are copied", lambda: count(orders) == 100)
+        proxy.hidden = range(200)
+        put(kinesis.client, range(100, 200))
+        proxy.behind_s = 0
+        second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")

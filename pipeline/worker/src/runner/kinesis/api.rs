@@ -155,8 +155,12 @@ impl Api {
     }
 
     /// `None` if the iterator has expired.
-    pub async fn records(&self, iterator: &str) -> Result<Option<Page>, Stall> {
-        match self.call("GetRecords", json!({ "ShardIterator": iterator })).await {
+    pub async fn records(&self, iterator: &str, limit: Option<u32>) -> Result<Option<Page>, Stall> {
+        let mut request = json!({ "ShardIterator": iterator });
+        if let Some(limit) = limit {
+            request["Limit"] = limit.into();
+        }
+        match self.call("GetRecords", request).await {
             Err(CallError::Refused(name, _)) if name == "ExpiredIteratorException" => Ok(None),
             page => Ok(Some(page?)),
         }

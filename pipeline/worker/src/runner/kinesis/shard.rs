@@ -6,7 +6,6 @@ use braid_client::{Metadata, Producer, ProducerOptions, PutRecord};
 use braid_env::time::wall_ms;
 use braid_pipeline::{Counts, KINESIS_GAP, KinesisShard};
 use braid_stream::HashKey;
-use braid_stream::limits::GET_BYTES_MAX;
 use tokio::time::{Instant, sleep_until};
 
 use super::api::{Page, Record, Shard};
@@ -17,6 +16,9 @@ use crate::stall::Stall;
 /// Kinesis allows five reads of a shard per second, which its other consumers share.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// What a read reserves. A page may have 10 MiB, but Kinesis allows a shard 2 MiB/s, so few are larger than this.
+const PAGE_BYTES: u64 = 4 << 20;
 
 /// Kinesis may show a record some time after its arrival.
 const VISIBLE_WITHIN_S: u64 = 5;
@@ -45,10 +47,13 @@ impl ShardCopy<'_> {
         let mut iterator = self.new_iterator().await?;
         loop {
             let began = Instant::now();
-            let reserved = source.candidate.context.worker.transfers.reserve(GET_BYTES_MAX).await;
+            let reserved = source.candidate.context.worker.transfers.reserve(PAGE_BYTES).await;
             let asked_s = wall_ms() / 1_000;
-            let page = source.api.records(&iterator).await?;
-            let Some(page) = page.filter(|page| !self.may_be_overtaken(page)) else {
+            let mut page = source.api.records(&iterator, None).await?;
+            if page.is_some() && self.may_be_overtaken().await? {
+                page = None;
+            }
+            let Some(page) = page else {
                 drop(reserved);
                 sleep_until(began + BUSY_PAUSE).await;
                 iterator = self.new_iterator().await?;
@@ -67,18 +72,29 @@ impl ShardCopy<'_> {
         }
     }
 
-    /// An iterator silently passes over records that retention removes. Only a new one, at the anchor, shows whether it has.
-    fn may_be_overtaken(&self, page: &Page) -> bool {
+    /// An iterator silently passes over records that retention removes, also with an empty page. Retention removes the oldest
+    /// first, so it has not if Kinesis still has the anchor afterwards.
+    async fn may_be_overtaken(&self) -> Result<bool, Stall> {
         let complete_s = self.update(|position| position.complete_s);
         let is_expired = (1..self.session.horizon().expired_s).contains(&complete_s);
-        self.next_number.is_some() && !page.records.is_empty() && is_expired
+        // A new iterator's first record is judged by itself.
+        if self.next_number.is_none() || !is_expired {
+            return Ok(false);
+        }
+        let Some(anchor) = self.anchor_sequence() else { return Ok(true) };
+        let api = &self.session.source.api;
+        let iterator = api.iterator(&self.shard.shard_id, Some(anchor.clone())).await?;
+        let first = api.records(&iterator, Some(1)).await?.and_then(|page| page.records.into_iter().next());
+        Ok(first.is_none_or(|record| record.sequence_number != anchor))
     }
 
     async fn new_iterator(&mut self) -> Result<String, Stall> {
         self.next_number = None;
-        let sequence = self.update(|position| position.sequence.clone());
-        let anchor = (!sequence.is_empty()).then(|| position::unpack(&sequence));
-        self.session.source.api.iterator(&self.shard.shard_id, anchor).await
+        self.session.source.api.iterator(&self.shard.shard_id, self.anchor_sequence()).await
+    }
+
+    fn anchor_sequence(&self) -> Option<String> {
+        self.update(|position| (!position.sequence.is_empty()).then(|| position::unpack(&position.sequence)))
     }
 
     async fn write(&mut self, page: Page, asked_s: u64) -> Result<(), Stall> {
