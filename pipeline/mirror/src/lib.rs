@@ -19,6 +19,7 @@ mod records;
 mod session;
 mod site;
 mod switch;
+mod window;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

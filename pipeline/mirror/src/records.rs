@@ -11,28 +11,18 @@ use std::time::Duration;
 use braid_env::time::{self, Instant, wall_ms};
 use braid_stream::catalog::StreamShard;
 use braid_stream::mirror::Skip;
-use braid_stream::mirror::calls::{Description, ShardEnd, ShardSlices, TRANSFER_BYTES_MAX, WriteCall};
+use braid_stream::mirror::calls::{Description, ShardEnd, ShardSlices, WriteCall};
 use braid_stream::{Offset, ShardState};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 
 use crate::session::Session;
+use crate::window::Window;
 use crate::{MirrorError, lineage};
-
-/// The transfers of one stream's backlog at a time. At a round trip of 100 ms, they carry over 200 MB/s.
-const BACKLOG_TRANSFERS: usize = 32;
-
-/// A response beyond the client's HTTP/2 window of 1 MiB takes further round trips, and holds its memory all that time.
-const BACKLOG_BYTES_MAX: u64 = 960 << 10;
 
 /// The most that a poll reads. What is left makes its shards a backlog.
 const POLL_BYTES: u64 = 512 << 10;
-
-/// A backlog's transfers begin with the size of a poll, and double while they take less than this. They halve if they take three
-/// times as long, so that a thin link causes no timeouts.
-const TRANSFER_TIME: Duration = Duration::from_secs(1);
-const TRANSFER_BYTES_MIN: u64 = 64 << 10;
 
 /// The pause after a poll that has found records. It doubles after each empty one, up to the second value.
 const POLL_PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
@@ -43,7 +33,7 @@ const COPIES: u64 = 3;
 /// The memory that the transfers of all streams share.
 pub struct TransferMemory {
     kibibytes: Semaphore,
-    transfer_bytes_max: u64,
+    bytes: u64,
 }
 
 /// How far one of the mirror's open shards is.
@@ -60,34 +50,42 @@ pub struct Cursor {
     pub is_answered: bool,
 }
 
-struct Transferred {
+#[derive(Copy, Clone)]
+struct Transfer {
     is_poll: bool,
-    has_records: bool,
+    bytes_max: u64,
+    /// The likely size of the response.
+    expected_bytes: u64,
+    /// That of all transfers of the stream, as this one begins.
+    in_flight_bytes: u64,
+}
+
+#[derive(Default)]
+struct Transferred {
+    bytes: u64,
     took: Duration,
 }
 
 impl TransferMemory {
     pub fn new(bytes: u64) -> TransferMemory {
         let bytes = bytes.clamp(COPIES * POLL_BYTES, 1 << 40);
-        let transfer_bytes_max = TRANSFER_BYTES_MAX.min(bytes / COPIES);
-        TransferMemory { kibibytes: Semaphore::new((bytes >> 10) as usize), transfer_bytes_max }
+        TransferMemory { kibibytes: Semaphore::new((bytes >> 10) as usize), bytes }
     }
 
-    /// The size of the next transfers, after one with `bytes` that `took` so long.
-    fn resize(&self, bytes: u64, took: Duration) -> u64 {
-        if took < TRANSFER_TIME {
-            self.transfer_bytes_max.min(BACKLOG_BYTES_MAX).min(2 * bytes)
-        } else if took > 3 * TRANSFER_TIME {
-            TRANSFER_BYTES_MIN.max(bytes / 2)
-        } else {
-            bytes
-        }
-    }
-
-    /// Waits for room for a response with this many bytes.
+    /// Waits for room for a response with this many bytes. One that can never have it waits for all memory.
     pub async fn reserve(&self, bytes: u64) -> impl Drop + use<'_> {
-        let kibibytes = (COPIES * bytes.min(self.transfer_bytes_max)) >> 10;
+        let kibibytes = self.bytes.min(COPIES * bytes) >> 10;
         self.kibibytes.acquire_many(kibibytes as u32).await.expect("it is never closed")
+    }
+}
+
+impl Transfer {
+    /// One of `count` transfers of a backlog, or a poll beside them.
+    fn new(window: &Window, count: usize, is_poll: bool) -> Transfer {
+        let bytes_max = if is_poll { POLL_BYTES.min(window.transfer_bytes()) } else { window.transfer_bytes() };
+        let expected_bytes = window.expected(bytes_max);
+        let backlog_bytes = count as u64 * window.expected(window.transfer_bytes());
+        Transfer { is_poll, bytes_max, expected_bytes, in_flight_bytes: backlog_bytes.max(expected_bytes) }
     }
 }
 
@@ -137,31 +135,33 @@ impl Session<'_> {
     pub async fn copy_records(&self) -> Result<Infallible, MirrorError> {
         let mut transfers = FuturesUnordered::new();
         let mut pause = POLL_PAUSE.0;
-        let mut backlog_bytes = POLL_BYTES;
+        let mut window = Window::new(POLL_BYTES);
+        let start = |shards, transfer: Transfer| async move { (transfer, self.transfer(shards, transfer).await) };
         // `None` while a poll is in progress.
         let mut poll_at = Some(Instant::now());
         loop {
             let backlog_transfers = transfers.len() - usize::from(poll_at.is_none());
-            let free = BACKLOG_TRANSFERS.saturating_sub(backlog_transfers);
+            let free = window.transfers().saturating_sub(backlog_transfers);
             if free > 0 {
                 let behind = self.take_cursors(Cursor::has_backlog);
-                for shards in behind.chunks(behind.len().div_ceil(free).max(1)) {
-                    transfers.push(self.transfer(shards.to_vec(), backlog_bytes, false));
-                }
+                let parts = behind.chunks(behind.len().div_ceil(free).max(1));
+                let transfer = Transfer::new(&window, backlog_transfers + parts.len(), false);
+                transfers.extend(parts.map(|shards| start(shards.to_vec(), transfer)));
             }
             if poll_at.is_some_and(|at| at <= Instant::now()) {
                 let caught_up = self.take_cursors(|cursor| !cursor.has_backlog() && !cursor.is_closed_at_source);
-                transfers.push(self.transfer(caught_up, POLL_BYTES.min(backlog_bytes), true));
+                transfers.push(start(caught_up, Transfer::new(&window, transfers.len(), true)));
                 poll_at = None;
             }
             tokio::select! {
                 biased;
-                Some(transferred) = transfers.next() => {
-                    let Transferred { is_poll, has_records, took } = transferred?;
-                    if has_records {
-                        backlog_bytes = self.copy.options.memory.resize(backlog_bytes, took);
+                Some((Transfer { is_poll, in_flight_bytes, .. }, transferred)) = transfers.next() => {
+                    let Transferred { bytes, took } = transferred?;
+                    window.note_response(bytes);
+                    if bytes > 0 {
+                        window.note_time(in_flight_bytes, took);
                     }
-                    let is_busy = has_records || self.state().is_switching;
+                    let is_busy = bytes > 0 || self.state().is_switching;
                     pause = if is_busy { POLL_PAUSE.0 } else { POLL_PAUSE.1.min(2 * pause) };
                     if is_poll || poll_at.is_some() {
                         poll_at = Some(poll_at.unwrap_or(Instant::now() + pause).min(Instant::now() + pause));
@@ -183,19 +183,14 @@ impl Session<'_> {
         chosen.into_iter().map(|(shard, cursor)| (*shard, cursor.next)).collect()
     }
 
-    async fn transfer(
-        &self,
-        from: Vec<(u32, Offset)>,
-        bytes_max: u64,
-        is_poll: bool,
-    ) -> Result<Transferred, MirrorError> {
+    async fn transfer(&self, from: Vec<(u32, Offset)>, transfer: Transfer) -> Result<Transferred, MirrorError> {
         if from.is_empty() {
-            return Ok(Transferred { is_poll, has_records: false, took: Duration::ZERO });
+            return Ok(Transferred::default());
         }
-        let _reserved = self.copy.options.memory.reserve(bytes_max).await;
+        let _reserved = self.copy.options.memory.reserve(transfer.expected_bytes).await;
         let began = Instant::now();
         let asked_ms = wall_ms();
-        let reads = self.source.slices(from.clone(), bytes_max).await?;
+        let reads = self.source.slices(from.clone(), transfer.bytes_max).await?;
         if reads.len() != from.len() {
             return Err(MirrorError::NotYet("the source has left out a shard"));
         }
@@ -210,12 +205,13 @@ impl Session<'_> {
             slices.extend(read.slices.iter().map(|slice| (read.shard, slice.clone())));
         }
         let records: u64 = slices.iter().map(|(_, slice)| u64::from(slice.count)).sum();
+        let bytes = slices.iter().map(|(_, slice)| slice.records.len() as u64).sum();
         if records > 0 {
             let needs_key = reads.iter().any(|read| read.is_encrypted);
             self.target.write(WriteCall::Append { slices, needs_key }).await?;
         }
         self.note_transfer(&reads, asked_ms, records);
-        Ok(Transferred { is_poll, has_records: records > 0, took: began.elapsed() })
+        Ok(Transferred { bytes, took: began.elapsed() })
     }
 
     /// Fails unless the read continues at `next`, or the records between may be left out.
