@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use braid_admin::mirrors::{MirrorStatus, StreamRole};
 use braid_admin::resources::State;
 use braid_admin::text::{age_text, counted};
-use braid_client::{Secrets, ShardId};
+use braid_client::{Reason, Secrets, ShardId};
 use braid_env::time::wall_ms;
 use braid_mirror::{Site, promote_by_force};
 use braid_pipeline::{Mirror, MirrorProgress, Promotion, Spec};
@@ -183,16 +183,8 @@ async fn terms(admin: &Admin, status: &MirrorStatus, force: bool) -> Result<BTre
         Err(Failure::new(Exit::Refused, why).hint(hint))
     };
     let name = &status.resource.name;
-    let namespace = |name: &str| name.rsplit_once('/').map(|(namespace, _)| namespace.to_owned());
-    for other in admin.resources.list().await? {
-        let is_rival = other.name != *name && namespace(&other.name) == namespace(name);
-        let spec = Mirror::from_bytes(&other.spec).ok().filter(|spec| is_rival && spec.promotion.is_none());
-        if let Some(stream) = spec.and_then(|spec| terms.keys().find(|stream| spec.writes(stream))) {
-            return refused(format!(
-                "mirrors {name} and {} both select stream {stream}: change one of them",
-                other.name
-            ));
-        }
+    if let Some((other, stream)) = rival(admin, name, &terms, force).await? {
+        return refused(format!("mirrors {name} and {other} both select stream {stream}: change one of them"));
     }
     let followed = status.progress.streams as usize;
     if !force && terms.len() > followed {
@@ -202,6 +194,38 @@ async fn terms(admin: &Admin, status: &MirrorStatus, force: bool) -> Result<BTre
         ));
     }
     Ok(terms)
+}
+
+/// Another mirror that may be writing one of the streams, and that stream.
+async fn rival(
+    admin: &Admin,
+    name: &str,
+    streams: &BTreeMap<String, u64>,
+    force: bool,
+) -> Result<Option<(String, String)>, Failure> {
+    let unchecked = |why: String| {
+        print_warning(&format!("can't check that no other mirror writes the same streams: {why}"), admin.format);
+    };
+    let mirrors = match admin.resources.list().await {
+        // A missing right must not prolong a disaster.
+        Err(error) if force && error.reason() == Some(Reason::PermissionDenied) => {
+            unchecked(error.to_string());
+            return Ok(None);
+        }
+        listed => listed?,
+    };
+    let namespace = |name: &str| name.rsplit_once('/').map(|(namespace, _)| namespace.to_owned());
+    for other in mirrors.into_iter().filter(|other| other.name != name && namespace(&other.name) == namespace(name)) {
+        if let Some(why) = other.denied {
+            unchecked(why);
+            continue;
+        }
+        let spec = Mirror::from_bytes(&other.spec).ok().filter(|spec| spec.promotion.is_none());
+        if let Some(stream) = spec.and_then(|spec| streams.keys().find(|stream| spec.writes(stream))) {
+            return Ok(Some((other.name, stream.clone())));
+        }
+    }
+    Ok(None)
 }
 
 async fn until_promoted(admin: &Admin, name: &str) -> Result<MirrorStatus, Failure> {
