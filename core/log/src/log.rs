@@ -390,6 +390,11 @@ impl Log {
         hollow::hollow(self, segment, unread).await
     }
 
+    /// Whether the log knows that all entries of `segment` are committed. Until then, [`Log::hollow`] leaves it alone.
+    pub fn is_committed(&self, segment: SegmentSeq) -> bool {
+        self.core().lock().ledger.is_committed(segment)
+    }
+
     /// Undoes [`Log::hollow`] with another replica's bytes. Returns `false` if the segment is not full, was purged, or may still be
     /// truncated.
     ///

@@ -77,6 +77,7 @@ fn only_useless_bytes_change_and_their_space_is_free() {
         for before in log.segments() {
             let seq = before.seq;
             let freed = log.hollow(seq, &unread).await.unwrap();
+            assert!(freed == 0 || log.is_committed(seq));
             let after = log.segments().into_iter().find(|it| it.seq == seq).unwrap();
             assert_eq!(
                 (after.freed, after.first_index, after.last_index),

@@ -174,7 +174,11 @@ impl Reclaim {
         // A segment without entries has nothing to free, and no checkpoint.
         segments.retain(|segment| segment.last_index.is_some());
         let full = segments.windows(2).filter(|pair| pair[0].sealed).map(|pair| (pair[0].clone(), pair[1].clone()));
-        let covered = full.take_while(|(segment, _)| segment.last_index.is_none_or(|last| horizon.covers(last.0)));
+        let covered = full.take_while(|(segment, _)| {
+            // After a restart, the log may know of fewer committed entries than the checkpoint. Such a segment would count
+            // as tried, and keep its size for ever.
+            segment.last_index.is_none_or(|last| horizon.covers(last.0)) && self.replica.log.is_committed(segment.seq)
+        });
         let most = limit(Limit::CompactionSegments, SEGMENTS);
         let due: Vec<_> = covered.filter(|(it, _)| Some(it.seq) > seen.last).take(most).collect();
         if due.len() < most {
