@@ -17,4 +17,4 @@ runs:
         init-shell: none
     - uses: actions/setup-node@v4
       with:
-        node-version: 20
+        node-version: 26

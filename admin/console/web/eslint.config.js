@@ -1,11 +1,12 @@
 import js from "@eslint/js";
 import hooks from "eslint-plugin-react-hooks";
+import { defineConfig } from "eslint/config";
 import typescript from "typescript-eslint";
 
 // Tests and tools run in Node.js, and pass functions to the browser.
 const globals = "AbortController Buffer URL URLSearchParams console document fetch performance process window";
 
-export default typescript.config(
+export default defineConfig(
   js.configs.recommended,
   {
     files: ["**/*.js"],
