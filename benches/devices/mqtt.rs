@@ -43,6 +43,7 @@ impl Device {
         let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes()).expect("a key");
         let mut roots = RootCertStore::empty();
         roots.add(certificate(ca)).expect("a CA");
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
         let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|config| {

@@ -187,7 +187,7 @@ impl Flood {
     async fn run(self: Arc<Flood>, client: Client, addresses: Vec<String>, rate: f64) {
         let nodes: Vec<_> = addresses.iter().map(|it| node_at(&client, it)).collect();
         let mut calls = JoinSet::new();
-        for nth in 0.. {
+        for nth in 0..=u64::MAX {
             let stream = format!("flood-{nth}");
             // Under this load, an administrator's call may need more than one attempt.
             while client.create_and_wait_active(&stream, SHARDS, StreamSettings::default()).await.is_err() {}

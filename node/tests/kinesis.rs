@@ -118,7 +118,7 @@ fn program(name: &str) -> Result<(), String> {
 async fn keep_moving(cluster: &TestCluster) {
     let endpoints = cluster.configs.iter().map(|config| config.client_advertise.clone()).collect();
     let admin = Client::connect(endpoints, ClientOptions::default()).await.unwrap();
-    for round in 0.. {
+    for round in 0..u32::MAX {
         let [from, to] = [round, round + 1].map(|nth| GroupId(1 + nth % 3));
         admin.move_keyed_state(from, to, 50).await.unwrap();
         if round % 20 == 0

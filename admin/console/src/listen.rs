@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tower::ServiceExt;
@@ -165,7 +165,8 @@ impl Tls {
         }
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|error| StartError::Certificate(format!("the key's file has no PEM private key: {error}")))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
+        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("the provider supports them")
             .with_no_client_auth()

@@ -52,6 +52,7 @@ pub async fn start(program: &Path, settings: &str) -> Braid {
     };
     let mut roots = RootCertStore::empty();
     roots.add(root.der().clone()).expect("a CA");
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
     let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().expect("the provider has them");
     let tls = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));

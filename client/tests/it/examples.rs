@@ -10,7 +10,8 @@ use braid_client::{Producer, ProducerOptions, PutRecord, StreamSettings};
 /// An example, which cargo builds together with this test.
 fn example(name: &str, endpoint: &str) -> Command {
     let this = std::env::current_exe().unwrap();
-    let program = this.parent().unwrap().with_file_name("examples").join(name);
+    let build = this.ancestors().find(|directory| directory.ends_with("build")).expect("cargo's directory of tests");
+    let program = build.with_file_name("examples").join(name);
     assert!(program.exists(), "{} is missing: cargo build -p braid-client --examples", program.display());
     let mut command = Command::new(program);
     command.env("BRAID_ENDPOINT", endpoint).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -229,7 +229,7 @@ fn listing() -> String {
         let folder = name.replace("braid_", if name == CRATES[0] { "../" } else { "../core/" });
         items(&root().join(folder).join("src"), &mut found);
         let items = found.into_iter().filter_map(|item| public(item, &names)).collect();
-        let listed = prettyplease::unparse(&syn::File { shebang: None, attrs: Vec::new(), items });
+        let listed = prettyplease::unparse(&syn::File { shebang: None, frontmatter: None, attrs: Vec::new(), items });
         let listed = listed.replace(" {}\n", ";\n").replace("(mut self", "(self").replace("  mut self", "  self");
         text += &format!("\n# {name}: {}\n\n{listed}", Vec::from_iter(names).join(", "));
     }

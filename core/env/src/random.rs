@@ -10,12 +10,18 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rand_chacha::ChaCha12Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::seam;
 
 thread_local! {
-    static OF_THIS_THREAD: RefCell<ChaCha12Rng> = RefCell::new(ChaCha12Rng::from_os_rng());
+    static OF_THIS_THREAD: RefCell<ChaCha12Rng> = RefCell::new(seeded_by_the_system());
+}
+
+fn seeded_by_the_system() -> ChaCha12Rng {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).expect("the operating system provides randomness");
+    ChaCha12Rng::from_seed(seed)
 }
 
 /// Fills `buf` with random bytes.

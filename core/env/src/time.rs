@@ -52,6 +52,16 @@ impl Instant {
         Instant::now() - *self
     }
 
+    /// `None` where the sum would saturate.
+    pub fn checked_add(self, duration: Duration) -> Option<Instant> {
+        self.0.checked_add(duration).map(Instant)
+    }
+
+    /// `None` where the difference would saturate.
+    pub fn checked_sub(self, duration: Duration) -> Option<Instant> {
+        self.0.checked_sub(duration).map(Instant)
+    }
+
     /// Rounds down to a multiple of `period`, which must not be zero. Timers that use the same period expire together.
     pub fn round_down(self, period: Duration) -> Instant {
         self - Duration::from_nanos((self.0.as_nanos() % period.as_nanos()) as u64)

@@ -89,10 +89,6 @@ impl Entry {
         self
     }
 
-    pub fn set_id(&mut self, id: LogId) {
-        self.id = id;
-    }
-
     /// Bytes on the wire: header and payload. `Log::read` counts these against its limit.
     pub fn wire_len(&self) -> usize {
         HEADER + self.payload.len()

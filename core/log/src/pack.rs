@@ -72,7 +72,7 @@ pub(crate) fn unpack(packed: &[u8]) -> Result<Bytes, FrameError> {
         rest = later;
         Some(())
     };
-    for run in packed[FIXED..FIXED + runs * RUN].chunks_exact(RUN) {
+    for run in packed[FIXED..FIXED + runs * RUN].as_chunks::<RUN>().0 {
         let (at, zeroes) = (u32_at(run, 0) as usize, u32_at(run, 4) as usize);
         let before = at.checked_sub(payload.len()).ok_or(FrameError::Packed)?;
         copy(&mut payload, before).ok_or(FrameError::Packed)?;

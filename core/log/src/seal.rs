@@ -63,7 +63,7 @@ impl Summary {
         }
         let (runs, points) = (u32_at(payload, 4) as usize, u32_at(payload, 8) as usize);
         let pairs: Vec<(u64, u64)> =
-            payload[FIXED..].chunks_exact(PAIR).map(|pair| (u64_at(pair, 0), u64_at(pair, 8))).collect();
+            payload[FIXED..].as_chunks::<PAIR>().0.iter().map(|pair| (u64_at(pair, 0), u64_at(pair, 8))).collect();
         if pairs.len() != runs.checked_add(points)? {
             return None;
         }

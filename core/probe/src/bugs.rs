@@ -100,8 +100,6 @@ bugs! {
         "a deposed leader with uncommitted entries is truncated, and applies the entries that replace them";
 
     // Between openraft and everything else.
-    LeaderRestored "leader-restored" Raft "a restarted leader continues to lead in its old term",
-        "a leader with a slow disk commits through its followers, crashes before its own fsync, and restarts at once";
     FlushedTooEarly "flushed-too-early" Raft "appended entries are reported as flushed before they are",
         "power cut of a majority at the same time, soon after an acknowledgement";
     VoteForgotten "vote-forgotten" Raft
@@ -375,9 +373,9 @@ bugs! {
     BehindIsOutOfRange "behind-is-out-of-range" Read
         "a follower that has not applied the omitted records yet refuses the reader's position",
         "reads at the tip through a node in another zone than the leader's";
-    AnswerCountsForLater "answer-counts-for-later" Read
-        "a leader trusts openraft's lease check, which may take an earlier request's response for a later one's",
-        "a leader that is paused for seconds with a response in its buffers, and gets a read as soon as it continues";
+    GrantsIgnored "grants-ignored" Read
+        "a leader trusts openraft's lease check, which ignores the lease that a follower has promised",
+        "a leader that is cut off and gets a read, while its followers elect another one early";
     LeaseByOwnSetting "lease-by-own-setting" Read
         "a leader's lease is as long as its own election timeout, not as its followers'",
         "a leader that is cut off, with followers whose election timeout is shorter";

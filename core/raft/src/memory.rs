@@ -60,7 +60,7 @@ impl Held {
         let more = bytes.saturating_sub(self.bytes);
         let Count { held, limit } = &*self.part.0;
         let fits = |held: u64| held.checked_add(more).filter(|held| held <= limit);
-        let has_grown = more == 0 || held.fetch_update(Relaxed, Relaxed, fits).is_ok();
+        let has_grown = more == 0 || held.try_update(Relaxed, Relaxed, fits).is_ok();
         if has_grown {
             self.bytes += more;
         }

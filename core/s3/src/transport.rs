@@ -101,6 +101,7 @@ fn new_client(ca_file: Option<&Path>) -> Result<reqwest::Client, String> {
     if let Some(file) = ca_file {
         add_certificates(&mut roots, file).map_err(|error| format!("the CA file {}: {error}", file.display()))?;
     }
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
     let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")

@@ -10,7 +10,9 @@ use serde::de::DeserializeOwned;
 
 /// Encodes `prefix` (the version, and a tag if the format has one) and then the value.
 pub(crate) fn encode<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
-    postcard::to_extend(value, prefix.to_vec()).expect("plain data always encodes")
+    let mut out = prefix.to_vec();
+    postcard::to_extend(value, &mut out).expect("plain data always encodes");
+    out
 }
 
 /// Decodes a value that must use up all of `body`.

@@ -73,11 +73,11 @@ impl Part {
 fn digest(bytes: &[u8]) -> u64 {
     const PRIME: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut sum = bytes.len() as u64;
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        sum = (sum ^ u64::from_le_bytes(chunk.try_into().expect("8 bytes"))).wrapping_mul(PRIME).rotate_left(29);
+    let (chunks, rest) = bytes.as_chunks();
+    for chunk in chunks {
+        sum = (sum ^ u64::from_le_bytes(*chunk)).wrapping_mul(PRIME).rotate_left(29);
     }
-    for byte in chunks.remainder() {
+    for byte in rest {
         sum = (sum ^ u64::from(*byte)).wrapping_mul(PRIME).rotate_left(29);
     }
     sum

@@ -168,6 +168,7 @@ impl fmt::Debug for ClientTls {
     }
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -135,9 +135,9 @@ impl Batch {
         assert!(self.header.has_all_keys());
         let (header, trailer) = (extension::embed(&self.header), &self.header.trailer);
         let (version, header) = if header.keys == Keys::Origin || !trailer.held.is_empty() {
-            (TRAILER_VERSION, postcard::to_stdvec(&(header, trailer)))
+            (TRAILER_VERSION, postcard::to_vec(&(header, trailer)))
         } else {
-            (VERSION, postcard::to_stdvec(&header))
+            (VERSION, postcard::to_vec(&header))
         };
         let header = header.expect("a header can be encoded");
         [MAGIC, &[version], &frame_start(&header), &header, &frame_start(&self.records)].concat()

@@ -31,7 +31,7 @@ pub fn embed(header: &Header) -> Header {
         let lineages = header.files.iter().map(|file| file.lineage.clone()).collect();
         let extension = Extension { run: header.run, scanned_ns, history: header.history.clone(), lineages };
         let mut position = Position::default();
-        position.head = postcard::to_extend(&extension, vec![VERSION]).expect("an extension can be encoded");
+        position.head = postcard::to_vec(&(VERSION, &extension)).expect("an extension can be encoded");
         stored.files.push(FileState { position, is_closed: true, ..FileState::default() });
     }
     stored

@@ -122,7 +122,7 @@ fn ambiguous(flow: &Flow, predecessors: &Journals) -> Error {
 
 impl Journal {
     pub fn new(store: &Path, flow: &Flow) -> Journal {
-        let name = XxHash64::oneshot(0, &postcard::to_stdvec(&(&flow.pattern.text, &flow.destination)).expect("text"));
+        let name = XxHash64::oneshot(0, &postcard::to_vec(&(&flow.pattern.text, &flow.destination)).expect("text"));
         Journal { directory: store.join(format!("flow-{name:016x}")), next_sequence: 1 }
     }
 

@@ -69,7 +69,7 @@ pub async fn serve(
     loops.append(&mut crate::lwm2m::open(gateway, authority).await?);
     loops.push(presence::report_self(gateway, mqtt_port).boxed());
     info!("{} is ready", gateway.name);
-    Ok(select_all(loops).await.0)
+    select_all(loops).await.0
 }
 
 async fn serve_mqtt(gateway: Arc<Gateway>, acceptor: Acceptor, socket: TcpStream, address: IpAddr) {

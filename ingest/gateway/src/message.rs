@@ -144,7 +144,7 @@ pub enum Frame {
 
 impl Frame {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("all its types have an encoding")
+        postcard::to_vec(self).expect("all its types have an encoding")
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Frame> {

@@ -15,8 +15,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
-use tokio_rustls::rustls::crypto::ring::default_provider;
-use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use tokio_rustls::rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key,
+};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -42,7 +43,7 @@ impl Identity {
         let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("tls_certificate has no certificate in PEM")?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "tls_key has no private key in PEM")?;
-        let pair = CertifiedKey::from_der(chain, key, &default_provider());
+        let pair = CertifiedKey::from_der(chain, key, &provider());
         Ok(Identity(vec![Arc::new(pair.map_err(|error| format!("tls_key does not fit tls_certificate: {error}"))?)]))
     }
 
@@ -64,7 +65,7 @@ impl Identity {
 
     /// With `for_browsers`, it asks for certificates of the devices' CA; otherwise a browser would offer its user's own.
     pub fn acceptor(&self, authority: &Authority, for_browsers: bool) -> Result<Acceptor, Fatal> {
-        let (provider, roots, mut hinted) = (Arc::new(default_provider()), authority.roots(), RootCertStore::empty());
+        let (provider, roots, mut hinted) = (Arc::new(provider()), authority.roots(), RootCertStore::empty());
         for root in roots.iter().filter(|_| for_browsers) {
             hinted.add(CertificateDer::from_pem_slice(root.to_pem().as_bytes())?)?;
         }
@@ -192,6 +193,11 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfo<'_>, Error> {
     Ok(parsed.tbs_certificate.subject_pki)
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
+pub fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 #[cfg(test)]
 mod tests {
     use tokio_rustls::TlsConnector;
@@ -211,7 +217,7 @@ mod tests {
         for version in ALL_VERSIONS {
             for (key, is_accepted) in [(&own.key, true), (&other.key, false)] {
                 let pair = SingleCertAndKey::from(CertifiedKey::new(own.cert.clone(), key.clone()));
-                let config = ClientConfig::builder_with_provider(default_provider().into());
+                let config = ClientConfig::builder_with_provider(provider().into());
                 let config = config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots.clone());
                 let connector = TlsConnector::from(Arc::new(config.with_client_cert_resolver(Arc::new(pair))));
                 let (client, server) = tokio::io::duplex(16 << 10);

@@ -11,7 +11,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -76,7 +76,8 @@ impl Dialer {
     pub fn new(ca: &str, identity: Option<(&str, &str)>) -> Result<Dialer, String> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(ca).ok_or("the CA's file has no certificate in PEM")?);
-        let config = ClientConfig::builder_with_provider(default_provider().into());
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
+        let config = ClientConfig::builder_with_provider(ring::default_provider().into());
         let config = config.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
         let Some((certificate, key)) = identity else { return Ok(config.with_no_client_auth().into()) };
         let chain = certificates(certificate).ok_or("the certificate's file has no certificate in PEM")?;

@@ -42,8 +42,8 @@ impl Temporary {
     /// The key's id.
     pub fn id(&self) -> String {
         let bytes = match &self.assumed {
-            None => postcard::to_extend(self, vec![VERSION]),
-            Some(assumed) => postcard::to_extend(&(self, assumed), vec![VERSION_ROLE]),
+            None => postcard::to_vec(&(VERSION, self)),
+            Some(assumed) => postcard::to_vec(&(VERSION_ROLE, self, assumed)),
         };
         format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes.expect("plain data always encodes")))
     }

@@ -56,14 +56,14 @@ impl Outcome {
             Outcome::Sealed(Sealed { last, at_ms, producers }) => {
                 let mut out = seal(last, at_ms);
                 if !producers.is_empty() {
-                    out = postcard::to_extend(producers, out).expect("plain data always encodes");
+                    postcard::to_extend(producers, &mut out).expect("plain data always encodes");
                 }
                 Bytes::from(out)
             }
             Outcome::SealedWithoutProducers { last, at_ms } => {
                 [&seal(last, at_ms)[..], WITHOUT_PRODUCERS].concat().into()
             }
-            Outcome::Exported(piece) => postcard::to_stdvec(piece).expect("plain data always encodes").into(),
+            Outcome::Exported(piece) => postcard::to_vec(piece).expect("plain data always encodes").into(),
             Outcome::ProducerOpened(result) => Bytes::from(braid_stream::producer::encode_opened(result)),
         }
     }

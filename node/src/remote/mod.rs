@@ -481,7 +481,7 @@ pub async fn ask_comparison(
     entries: Option<Range<u64>>,
     deadline: Instant,
 ) -> Result<Comparison, CallError> {
-    let body = postcard::to_stdvec(&entries).expect("a call can be encoded").into();
+    let body = postcard::to_vec(&entries).expect("a call can be encoded").into();
     match catalog.links().call(leader, Lane::Reads, group.0, Kind::Verify, body, deadline - Instant::now()).await {
         Ok(reply) => decode_reply(&reply),
         Err(LinkError::Refused(why)) if why == UNKNOWN_FRAME => {
@@ -533,7 +533,7 @@ async fn ask_leader<R: DeserializeOwned>(
 
 /// Refuses a request that is too long. Every node would refuse it, so the caller must not look for another leader.
 fn encode_request(group: GroupId, kind: Kind, request: &impl Serialize) -> Result<Vec<u8>, CallError> {
-    let body = postcard::to_stdvec(request).expect("a call can be encoded");
+    let body = postcard::to_vec(request).expect("a call can be encoded");
     if let Err(too_long) = check_body(kind, body.len()) {
         let why = format!("the request to Raft group {group} is too long: {too_long}");
         return Err(CallError::Refused(Error::new(Reason::LimitExceeded, why)));

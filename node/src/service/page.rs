@@ -84,7 +84,7 @@ impl Page {
 
     /// Encodes the token. It is opaque to clients.
     pub fn encode(&self, key: &TokenKey, now_ms: u64) -> String {
-        let body = postcard::to_stdvec(&(now_ms, self)).expect("encoding into memory cannot fail");
+        let body = postcard::to_vec(&(now_ms, self)).expect("encoding into memory cannot fail");
         let mac = mac(key, &body).finalize().into_bytes();
         HEXLOWER.encode(&[&[VERSION], &mac[..MAC], &body].concat())
     }

@@ -303,7 +303,7 @@ fn to_rows<const N: usize>(columns: Columns<N>) -> Result<impl Iterator<Item = [
 }
 
 fn serialize(tables: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_stdvec(tables).expect("numbers can be encoded")
+    postcard::to_vec(tables).expect("numbers can be encoded")
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Corruption> {

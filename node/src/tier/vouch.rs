@@ -79,7 +79,7 @@ impl TierLeader {
 
     async fn ask_witness(&self, node: NodeId, object: &Object, request: &Request) -> Result<Response, Failure> {
         let timeout = TIMEOUT + Duration::from_secs(object.record_bytes / BYTES_PER_S_MIN);
-        let body = postcard::to_stdvec(request)?.into();
+        let body = postcard::to_vec(request)?.into();
         let reply = self.catalog.links().call(node, Lane::Reads, self.group.id().0, Kind::Vouch, body, timeout).await?;
         Ok(postcard::from_bytes(&reply)?)
     }
@@ -100,7 +100,7 @@ pub async fn answer(group: &GroupHandle, body: &[u8]) -> Result<Bytes, Failure> 
     // An object's id is the index of an entry after all of its records.
     group.replica().wait_applied(LogIndex(request.object.0)).await?;
     let response = digest_log(group, &request).await?;
-    Ok(postcard::to_stdvec(&response)?.into())
+    Ok(postcard::to_vec(&response)?.into())
 }
 
 async fn digest_log(group: &GroupHandle, request: &Request) -> Result<Response, Failure> {

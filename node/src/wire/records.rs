@@ -207,7 +207,7 @@ pub fn to_verdict(it: Verdict) -> v1::PutRecordsResultEntry {
 
 /// The outcome for one record of a call that another node has forwarded.
 pub fn to_forwarded(it: Verdict) -> v1::PutRecordsResultEntry {
-    let encode = |receipt: &Receipt| Bytes::from(postcard::to_stdvec(receipt).expect("plain data always encodes"));
+    let encode = |receipt: &Receipt| Bytes::from(postcard::to_vec(receipt).expect("plain data always encodes"));
     let stored = it.earlier.as_deref().map(encode).unwrap_or_default();
     v1::PutRecordsResultEntry { stored, ..to_verdict(it) }
 }

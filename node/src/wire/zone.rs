@@ -24,7 +24,7 @@ pub fn find_omission(metadata: &MetadataMap) -> Option<Omission> {
 }
 
 pub fn to_omitted(omitted: Option<Omitted>) -> Bytes {
-    omitted.map(|omitted| postcard::to_stdvec(&omitted).expect("numbers can be encoded").into()).unwrap_or_default()
+    omitted.map(|omitted| postcard::to_vec(&omitted).expect("numbers can be encoded").into()).unwrap_or_default()
 }
 
 pub fn from_omitted(bytes: &[u8]) -> Result<Option<Omitted>, Error> {

@@ -203,7 +203,7 @@ fn page_rows(streams: &str, shards: &str, key: &[u8; 32], now_ms: u64) -> Vec<Ro
 
 /// A page token for a listing of streams that continues after "a", made as a node makes it.
 fn page_token(key: &[u8; 32], issued_ms: u64) -> String {
-    let body = postcard::to_stdvec(&(issued_ms, 0u32, "a")).unwrap();
+    let body = postcard::to_vec(&(issued_ms, 0u32, "a")).unwrap();
     let mut mac = Hmac::<sha2::Sha256>::new_from_slice(key).unwrap();
     mac.update(b"braid page token\0");
     mac.update(&body);

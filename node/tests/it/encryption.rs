@@ -68,8 +68,8 @@ async fn an_encrypted_streams_records_are_on_no_disk() {
         cluster.stop(i).await;
     }
     let key = cluster.configs[0].cluster_key.take();
-    for i in 1..3 {
-        cluster.configs[i].cluster_key = None;
+    for config in &mut cluster.configs[1..3] {
+        config.cluster_key = None;
     }
     for i in 0..3 {
         cluster.restart(i).await;

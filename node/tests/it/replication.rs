@@ -265,8 +265,8 @@ async fn a_new_node_replaces_a_lost_one_and_gets_every_retained_record() {
     cluster.stop_all().await;
 }
 
-/// Hard rule: `enable_leader_restore`. A leader that restarts must stand for election. With openraft's
-/// default, it leads again in its old term, and can write another entry under a log id that its
+/// Hard rule: a leader that restarts must stand for election. If it
+/// led again in its old term, it could write another entry under a log id that its
 /// followers have committed. A single node shows this: no other node can have been elected, and no
 /// other node can take over the leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -56,6 +56,7 @@ impl Authority {
     async fn dial(&self, address: &str, protocols: &[&str]) -> TlsStream<braid_env::net::Stream> {
         let mut roots = RootCertStore::empty();
         roots.add(PemObject::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
         let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();

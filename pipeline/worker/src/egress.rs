@@ -46,6 +46,7 @@ impl Egress {
             |text| Stall(format!("hosts: {text:?} is not NAME, *.DOMAIN, ADDRESS or NETWORK, with an optional :PORT"));
         let rules = config.hosts.iter().map(|text| Rule::parse(text).ok_or_else(|| malformed(text)));
         let ca_pem = read_ca_file(config)?;
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
         let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")

@@ -1,7 +1,7 @@
 //! One client's random choices, from its own seed. Leaving out another client does not change them.
 
 use rand_chacha::ChaCha12Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 /// A seeded generator with the few distributions that workloads need.
 #[derive(Clone, Debug)]

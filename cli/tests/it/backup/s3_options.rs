@@ -38,6 +38,7 @@ impl Mock {
         std::fs::write(home.path().join("ca.pem"), identity.cert.pem()).unwrap();
         std::fs::write(home.path().join("s3.key"), "FILEKEY:secret").unwrap();
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
         let tls = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
         let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let tls = TlsAcceptor::from(Arc::new(tls.with_single_cert(vec![identity.cert.der().clone()], key).unwrap()));

@@ -796,7 +796,7 @@ fn operations_on_their_way_fail_when_the_power_goes() {
             let disk = laid_out(1);
             timed(&disk, async {
                 let file = File::open("/f", Open::ReadWrite).await.unwrap();
-                disk.set_latency(Some(latency()).filter(|_| state == State::Sleeping));
+                disk.set_latency((state == State::Sleeping).then(latency));
                 disk.set_stuck(state == State::Stuck);
                 let mut ops = an_op_of_each_kind(&file);
                 let woken: Vec<_> = ops.iter().map(|_| Arc::new(Woken::default())).collect();

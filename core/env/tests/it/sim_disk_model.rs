@@ -205,7 +205,7 @@ fn run(seed: u64, ops: &[Op], crash_at: Option<u64>) -> (SimDisk, Model) {
     let times = Duration::ZERO..=Duration::from_millis(20);
     let latency =
         Latency { read: times.clone(), write: times.clone(), fsync: times, slow_per_mille: 50, slow_factor: 9 };
-    disk.set_latency(Some(latency).filter(|_| seed % 2 == 1));
+    disk.set_latency((seed % 2 == 1).then_some(latency));
     let mut model = Model::default();
     on(&disk, async {
         disk::create_dir_all("/d").await.unwrap();

@@ -76,5 +76,5 @@ pub(super) async fn testify(replica: &GroupReplica, amnesiac: NodeId) -> Result<
         replica.raft().trigger().allow_next_revert(&amnesiac, true).await??;
         last = replica.log().last_id().filter(|id| id.term == status.term).map(|id| (id.term.0, id.index.0));
     }
-    Ok(postcard::to_stdvec(&Testimony { term: status.term.0, voters, last })?.into())
+    Ok(postcard::to_vec(&Testimony { term: status.term.0, voters, last })?.into())
 }

@@ -168,7 +168,7 @@ impl GroupReplica {
         }
     }
 
-    fn current_vote(&self) -> Vote {
+    pub(super) fn current_vote(&self) -> Vote {
         self.raft().server_metrics().borrow_watched().vote
     }
 }

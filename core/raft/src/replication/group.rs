@@ -361,7 +361,7 @@ impl GroupReplica {
             applied: index(&m.last_applied),
             purged: index(&m.purged),
             voters: m.membership_config.voter_ids().collect(),
-            learners: m.membership_config.membership().learner_ids().collect(),
+            learners: m.membership_config.membership().non_write_voter_ids().collect(),
             matched,
             heard,
         };
@@ -395,7 +395,7 @@ impl GroupReplica {
         ProposeError::from_raft(self.raft.add_learner(node, Member::new(address), false).await).map(drop)
     }
 
-    /// Makes exactly `voters` the voters, by joint consensus; the other voters are no longer members. New voters must
+    /// Makes exactly `voters` the voters, by joint consensus if need be; the other voters are no longer members. New voters must
     /// have caught up before.
     pub async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), ProposeError> {
         let sound = !self.is_leader() || self.have_caught_up(voters);

@@ -1,7 +1,7 @@
 //! Changes of leadership: handing it over, refusing it, and resigning.
 //!
 //! Invariant: a leader offers its leadership only to a voter that answers and may lead. If the offer is not taken in
-//! time, there is an election: a leader that waits forever takes no writes and sends no heartbeats.
+//! time, there is an election: a leader that waits takes no writes and sends no heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_env::{task, time};
-use braid_log::{LogId as BraidLogId, LogIndex, SegmentSeq};
+use braid_log::{LogId as BraidLogId, LogIndex, SegmentSeq, Term};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_proto::peer::Kind;
 use bytes::Bytes;
@@ -96,7 +96,16 @@ pub enum Transfer {
 pub(super) fn wake_readers(raft: &RaftHandle, readers: Waiters) {
     let (mut server, mut all) = (raft.server_metrics(), raft.metrics());
     task::spawn_vital(async move {
+        let mut known = None;
         while server.changed().await.is_ok() {
+            // On a follower, these metrics also change with each request.
+            let role = {
+                let metrics = server.borrow_watched();
+                Some((metrics.vote, metrics.state, metrics.current_leader))
+            };
+            if std::mem::replace(&mut known, role) == role {
+                continue;
+            }
             // openraft publishes this change first, and then the metrics that `is_leader` reads. A reader that looked in
             // between would still believe that this replica leads.
             loop {
@@ -149,37 +158,44 @@ impl GroupReplica {
         }
         // In a task of its own, because the caller may stop waiting before the transfer ends.
         let replica = self.clone();
-        let handing = task::spawn(async move {
-            let mut metrics = replica.raft().server_metrics();
-            let me = *replica.raft().node_id();
-            let moved = async {
-                while metrics.borrow_watched().current_leader.is_none_or(|l| l == me) {
-                    if metrics.changed().await.is_err() {
-                        return;
-                    }
+        let handing = task::spawn(async move { replica.await_successor(to, term, leaving, wait).await });
+        handing.await.unwrap_or(Transfer::NotTaken)
+    }
+
+    /// Waits for the outcome of the offer that this replica has made as the leader of `term`.
+    async fn await_successor(&self, to: NodeId, term: Term, leaving: Option<Leaving>, wait: Duration) -> Transfer {
+        let mut metrics = self.raft().server_metrics();
+        let me = *self.raft().node_id();
+        let elected = async {
+            loop {
+                let (leader, vote) = {
+                    let metrics = metrics.borrow_watched();
+                    (metrics.current_leader, metrics.vote)
+                };
+                // After an election timeout without a successor, openraft lets this replica stand for election.
+                if leader == Some(me) && to_log_vote(&vote).term > term {
+                    return Transfer::NotTaken;
                 }
-            };
-            let moved = async {
-                tokio::select! {
-                    biased;
-                    () = moved => {}
-                    () = replica.succession().leader_after(term), if leaving.is_some() => {}
-                }
-            };
-            let moved = time::timeout(wait, moved).await.is_ok();
-            sometimes!(moved, Mark::LeadershipTransferred);
-            if !moved {
-                sometimes!(true, Mark::LeadershipKept);
-                if !planted(Bug::TransferNotTakenBack) {
-                    replica.resign(to).await;
+                if leader.is_some_and(|leader| leader != me) || metrics.changed().await.is_err() {
+                    return Transfer::Done;
                 }
             }
-            moved
-        });
-        match handing.await {
-            Ok(true) => Transfer::Done,
-            Ok(false) | Err(_) => Transfer::NotTaken,
+        };
+        let outcome = async {
+            tokio::select! {
+                biased;
+                outcome = elected => outcome,
+                () = self.succession().leader_after(term), if leaving.is_some() => Transfer::Done,
+            }
+        };
+        let outcome = time::timeout(wait, outcome).await.unwrap_or(Transfer::NotTaken);
+        sometimes!(outcome == Transfer::Done, Mark::LeadershipTransferred);
+        sometimes!(outcome == Transfer::NotTaken, Mark::LeadershipKept);
+        let still_waits = outcome == Transfer::NotTaken && to_log_vote(&self.current_vote()).term == term;
+        if still_waits && !planted(Bug::TransferNotTakenBack) {
+            self.resign(to).await;
         }
+        outcome
     }
 
     /// Refuses new requests, and waits briefly for the proposals under way. After a transfer, this replica would learn their
@@ -355,18 +371,19 @@ impl GroupReplica {
 
     /// Steps down, so that an election follows.
     ///
-    /// Without this, a leader whose transfer is not taken would stay in that state forever. It takes no writes and
-    /// sends no heartbeats; since it leads, it does not stand for election; and if its log is the longest, no other
-    /// replica can win. So it votes in the next term, for `NOBODY`. It must not vote for a real node: a node that
-    /// hears of a vote for itself without having asked for it believes that it is a candidate, and then does nothing
-    /// more.
+    /// A leader whose transfer is not taken takes no writes and sends no heartbeats, and if its log is the longest, no other
+    /// replica can win. openraft lets it stand for election, but only if it may lead and wins a pre-vote.
+    ///
+    /// So it votes in the next term, for `NOBODY`. It must not vote for a real node: a node that hears of a vote for itself
+    /// without having asked for it believes that it is a candidate, and then does nothing more.
     pub async fn resign(&self, chosen: NodeId) {
         let vote = self.raft().server_metrics().borrow_watched().vote;
         let whom = if planted(Bug::ResignsForAnother) { chosen } else { NOBODY };
         let mut request =
             VoteRequest::new(Vote::new(vote.leader_id.term + 1, whom), self.log().last_id().map(from_log_id));
         // openraft refuses any other request while a quorum's lease lasts. Only the leader may give that lease up.
-        request.leadership_transfer = vote.committed && vote.leader_id.voted_for == *self.raft().node_id();
+        let leads = vote.committed && vote.leader_id.voted_for == *self.raft().node_id();
+        request.leadership_transfer_from = leads.then_some(vote);
         let outcome = loop {
             match self.raft().vote(request.clone()).await {
                 Ok(response) if response.vote_granted => break "an election is held".to_owned(),

@@ -4,11 +4,9 @@
 //! majority answered it so recently that none of them can have voted for another leader yet. Or a majority has answered
 //! a request that was sent after the read began.
 //!
-//! openraft tracks this, but it overestimates some answers. An answer to one request without entries also counts for
-//! all later ones that still wait for their own answers, with the time at which *those* were sent (0.10.0-alpha.37,
-//! `InflightAppendQueue::drain_acked`). A leader that was stopped for some seconds, with an answer in its buffers,
-//! assumed that its lease began when it woke (simulator, `answer-counts-for-later`). So this node also tracks the
-//! answers where it sends the requests, and a read needs both checks to pass.
+//! openraft tracks this, but only with this node's lease and the monotonic clock. A follower promises a shorter lease
+//! (`failover.rs`), and a suspended machine's monotonic clock stands still. So this node also tracks the answers where it sends
+//! the requests, and a read needs both checks to pass.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -133,7 +131,7 @@ impl GroupReplica {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let (me, term) = (*self.raft().node_id(), to_log_vote(&metrics.vote).term);
-        self.answered.by_majority(&metrics.membership_config, me, term, proves) || planted(Bug::AnswerCountsForLater)
+        self.answered.by_majority(&metrics.membership_config, me, term, proves) || planted(Bug::GrantsIgnored)
     }
 }
 

@@ -14,8 +14,11 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use braid_env::time;
 use braid_log::{Log, LogIndex, ReadError};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::ids::NodeId;
@@ -25,6 +28,7 @@ use openraft::{LogState, OptionalSend};
 
 use super::raft::{Entry, LeaderId, LogId, TypeConfig, Vote, from_log_id, from_log_vote, to_log_id, to_log_vote};
 use super::repair::Repairs;
+use super::unapplied::Placeholders;
 
 /// Bytes of entries in one AppendEntries: large enough to make a round trip worthwhile, small enough that a follower
 /// answers within a heartbeat interval.
@@ -33,11 +37,15 @@ pub const RPC_BYTES_MAX: usize = 2 << 20;
 /// Bytes of entries that apply reads at once.
 pub const APPLY_BYTES_MAX: usize = 4 << 20;
 
+/// How often a slow read for a follower checks that this replica still leads.
+const VOTE_CHECK: Duration = Duration::from_millis(250);
+
 /// The log of one replica, as openraft sees it. Clones share the log.
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
     repairs: Arc<Repairs>,
+    placeholders: Arc<Placeholders>,
     /// This node.
     me: NodeId,
 }
@@ -45,7 +53,12 @@ pub struct LogStore {
 impl LogStore {
     /// Wraps an open log.
     pub fn new(log: Log, repairs: Arc<Repairs>, me: NodeId) -> LogStore {
-        LogStore { log, repairs, me }
+        LogStore { log, repairs, placeholders: Arc::default(), me }
+    }
+
+    /// The first entries of `range`, for the state machine.
+    pub async fn read_to_apply(&self, range: Range<LogIndex>) -> io::Result<Vec<Entry>> {
+        self.read(range, APPLY_BYTES_MAX).await
     }
 
     async fn read(&self, range: Range<LogIndex>, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -119,17 +132,23 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(LogIndex(start)..LogIndex(end), RPC_BYTES_MAX).await
+        let vote = self.log.vote();
+        let mut read = pin!(self.read(LogIndex(start)..LogIndex(end), RPC_BYTES_MAX));
+        // A former leader's purge waits for this read, and with it its votes and appends. They must not wait for a repair.
+        while self.log.vote() == vote {
+            if let Ok(entries) = time::timeout(VOTE_CHECK, &mut read).await {
+                return entries;
+            }
+        }
+        Ok(Vec::new())
     }
 
+    /// openraft calls this only for the state machine.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let store = self.clone();
-        let range = bounds(&range, &self.log);
-        let pieces = stream::unfold(range, move |range| next_piece(store.clone(), range, APPLY_BYTES_MAX));
-        Box::pin(flatten(pieces))
+        stream::iter(self.placeholders.of(bounds(&range, &self.log), |index| self.log.id_at(index)))
     }
 
     async fn leader_bounded_stream<RB>(
@@ -171,18 +190,6 @@ impl RaftLogReader<TypeConfig> for LogStore {
         });
         Box::pin(pieces.map(stream::iter).flatten())
     }
-}
-
-fn flatten(pieces: impl Stream<Item = io::Result<Vec<Entry>>> + Send) -> impl Stream<Item = io::Result<Entry>> + Send {
-    use futures_util::StreamExt;
-    pieces
-        .map(|piece| {
-            stream::iter(match piece {
-                Ok(entries) => entries.into_iter().map(Ok).collect(),
-                Err(e) => vec![Err(e)],
-            })
-        })
-        .flatten()
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
@@ -229,7 +236,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(Entry::into_log).collect();
+        let entries = entries.into_iter().inspect(|entry| self.placeholders.note_appended(entry));
+        let entries = entries.map(Entry::into_log).collect();
         if planted(Bug::FlushedTooEarly) {
             callback.io_completed(Ok(()));
             return self.log.append(entries, Box::new(|_| ()));

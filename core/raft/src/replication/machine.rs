@@ -25,7 +25,7 @@ use braid_stream::command::{GroupCommand, ShardTrim};
 use braid_stream::device_store::IndexUpdate;
 use braid_stream::extent::ExtentsChanged;
 use braid_stream::group::{Applied, Trimmed};
-use braid_stream::ids::{GroupId, NodeId, Offset, ShardId};
+use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::tier::TierChanged;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -34,13 +34,16 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::mpsc;
 
-use super::raft::{Entry, Reply, StoredMembership, TypeConfig, from_log_id, to_log_id};
+use super::log_store::LogStore;
+use super::raft::{
+    CommittedLeaderId, Entry, Membership, RaftSnapshot, Reply, StoredMembership, TypeConfig, from_log_id, to_log_id,
+};
 use super::replica::{Replica, State, TooOld};
 use super::snapshot;
+use super::unapplied::Piece;
 use crate::index::{IndexEntry, IndexError, without_blocking};
 
-type SnapshotMeta = openraft::SnapshotMeta<super::raft::CommittedLeaderId, NodeId, super::raft::Member>;
-type RaftSnapshot = openraft::Snapshot<super::raft::CommittedLeaderId, NodeId, super::raft::Member, Bytes>;
+type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// The segment whose checkpoint becomes the next snapshot. Maintenance sets it when it trims.
 #[derive(Clone, Default)]
@@ -60,6 +63,7 @@ impl TrimTarget {
 /// The state machine of one replica.
 pub struct Machine {
     replica: Arc<Replica>,
+    store: LogStore,
     last_applied: Option<LogId>,
     membership: StoredMembership,
     trim: TrimTarget,
@@ -77,13 +81,14 @@ impl Machine {
     /// A machine whose replica's state includes every entry up to `last_applied`.
     pub fn new(
         replica: Arc<Replica>,
+        store: LogStore,
         last_applied: Option<LogId>,
         membership: StoredMembership,
         trim: TrimTarget,
         level: Level,
         working: Working,
     ) -> Machine {
-        Machine { replica, last_applied, membership, trim, level, working }
+        Machine { replica, store, last_applied, membership, trim, level, working }
     }
 
     /// Runs `work` on a thread that may wait.
@@ -121,7 +126,7 @@ impl Machine {
     /// For the simulator: checks that the state is sound, and reports it for comparison with the other replicas.
     fn note_applied(&self, entry: &Entry) {
         let log = entry.as_log();
-        let (id, payload) = (log.id(), Some(&log.payload()[..]).filter(|_| !log.is_hollow()));
+        let (id, payload) = (log.id(), (!log.is_hollow()).then_some(&log.payload()[..]));
         let index = id.index;
         let found = || self.replica.with_state(State::check);
         always!(found().is_empty(), Mark::StateSound, "group {} after {index}: {:?}", self.replica.group, found());
@@ -287,8 +292,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut piece = Piece::default();
         while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
+            let (given, responder) = item?;
+            let store = &self.store;
+            let entry = piece.resolve(given, |range| store.read_to_apply(range)).await?;
             let id = entry.as_log().id();
             if let Some(last) = self.last_applied {
                 assert_eq!(last.index.next(), id.index, "entries are applied one after the other");

@@ -78,13 +78,13 @@ pub fn decode_stored(bytes: &[u8]) -> Result<StoredMembership, MembershipError> 
 
 fn versioned<T: Serialize>(value: &T) -> Bytes {
     let mut out = vec![VERSION];
-    out.extend(postcard::to_stdvec(value).expect("encoding into memory cannot fail"));
+    out.extend(postcard::to_vec(value).expect("encoding into memory cannot fail"));
     Bytes::from(out)
 }
 
 fn unversioned<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, MembershipError> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => postcard::from_bytes(rest).map_err(|e| MembershipError::Malformed(e.to_string())),
+        Some((&VERSION, rest)) => postcard::from_bytes(rest).map_err(|e| MembershipError::Malformed(format!("{e:?}"))),
         Some((&v, _)) => Err(MembershipError::Version(v)),
         None => Err(MembershipError::Malformed("no bytes".into())),
     }

@@ -46,6 +46,7 @@ mod snapshot;
 mod spare;
 mod succession;
 mod ticks;
+mod unapplied;
 mod voters;
 mod waiters;
 mod wire;

@@ -20,8 +20,8 @@ use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RPCTypes};
 
@@ -29,9 +29,9 @@ use super::awaited::Awaited;
 use super::commit_lag::{COMMIT_DELAY, CommitLag};
 use super::copy_limit::Copies;
 use super::lease::{Answered, Grant, Moment};
-use super::raft::{CommittedLeaderId, LogId, Member, TypeConfig, Vote, to_log_vote};
+use super::raft::{LogId, Member, RaftSnapshot, TypeConfig, Vote, to_log_vote};
 use super::spare::{self, Spare};
-use super::wire;
+use super::wire::{self, Span};
 use braid_stream::ids::{GroupId, NodeId};
 
 use crate::peer::{Lane, LinkError, Links};
@@ -55,8 +55,6 @@ const DEFER: Duration = Duration::from_secs(4);
 
 /// The term in which a replica last let others go first, and since when.
 type Deferring = Arc<Mutex<Option<(Term, Instant)>>>;
-
-type RaftSnapshot = openraft::Snapshot<CommittedLeaderId, NodeId, Member, Bytes>;
 
 /// Creates the clients of one group.
 #[derive(Clone)]
@@ -85,7 +83,7 @@ impl Network {
 
     fn client(&self, target: NodeId, lane: Lane) -> Client {
         let Network { links, group, answered, deferring, copies, spare, awaited } = self.clone();
-        Client { links, group, answered, deferring, copies, spare, awaited, target, lane }
+        Client { links, group, answered, deferring, copies, spare, awaited, target, lane, sends_heartbeats: false }
     }
 }
 
@@ -97,7 +95,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, _member: &Member) -> Client {
-        self.client(target, Lane::Control)
+        Client { sends_heartbeats: true, ..self.client(target, Lane::Control) }
     }
 }
 
@@ -112,6 +110,7 @@ pub struct Client {
     awaited: Arc<Awaited>,
     target: NodeId,
     lane: Lane,
+    sends_heartbeats: bool,
 }
 
 impl Client {
@@ -137,14 +136,15 @@ impl Client {
     fn append_answer(
         &self,
         body: &Bytes,
+        span: Span,
         term: Term,
         sent: Moment,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (response, lease) = wire::decode_append_reply(body).map_err(Self::garbled)?;
-        if let AppendEntriesResponse::HigherVote(vote) = &response {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (response, lease) = wire::decode_append_reply(body, span).map_err(Self::garbled)?;
+        if let Err(AppendError::HigherVote(vote)) = &response {
             wire::check_term(term, vote).map_err(Self::garbled)?;
         }
-        if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
+        if response.is_ok() {
             self.answered.note(self.target, Grant { term, sent, lease });
         }
         Ok(response)
@@ -202,9 +202,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let deadline = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_DEADLINE };
         let (term, sent) = (to_log_vote(&rpc.vote).term, Moment::now());
+        let span = Span::of(&rpc);
         let (body, entries) = wire::encode_append(rpc);
         let lane = self.lane;
         let answer = async {
@@ -213,21 +214,23 @@ impl RaftNetworkV2<TypeConfig> for Client {
         };
         let answer = time::timeout(deadline, answer).await.unwrap_or(Err(LinkError::Timeout));
         let body = answer.map_err(|e| self.error(RPCTypes::AppendEntries, e))?;
-        self.append_answer(&body, term, sent)
+        self.append_answer(&body, span, term, sent)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let pipeline = Pipeline {
+            // openraft sends no heartbeat while the last one is unanswered.
+            deadline: if self.sends_heartbeats { option.hard_ttl() } else { APPEND_DEADLINE },
             awaited: self.awaited.subscribe(self.target),
             commit_sent: LogIndex(0),
             client: self,
@@ -302,6 +305,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
 /// Unanswered appends to one follower: sent one after the other, answered in order.
 struct Pipeline<'s, S> {
     client: &'s Client,
+    /// For queueing a request, and again for its answer.
+    deadline: Duration,
     /// `None` once openraft has no more requests.
     input: Option<S>,
     in_flight: FuturesOrdered<BoxFuture<'s, Answer>>,
@@ -324,13 +329,13 @@ struct Pipeline<'s, S> {
 }
 
 /// An answer, and whether it covers the whole request.
-type Answer = Result<(StreamAppendResult<TypeConfig>, bool), RPCError<TypeConfig>>;
+type Answer = Result<(AppendResult<TypeConfig>, bool), RPCError<TypeConfig>>;
 
 impl<'s, S> Pipeline<'s, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
         if self.ended {
             return None;
         }
@@ -397,10 +402,10 @@ where
         client.spare.pause_until(client.target, request, now)
     }
 
-    fn settle(&mut self, answer: Answer) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    fn settle(&mut self, answer: Answer) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         match answer {
             Ok((result, whole)) => {
-                self.ended = result.is_err() || !whole;
+                self.ended = !whole;
                 if let Ok(Some(last)) = result
                     && self.client.spare.acknowledged(self.client.target, last)
                 {
@@ -418,8 +423,8 @@ where
 
     async fn send(&mut self, mut rpc: AppendEntriesRequest<TypeConfig>) {
         let client = self.client;
-        let prev = rpc.prev_log_id;
-        let last = rpc.entries.last().map(|e| e.log_id()).or(prev);
+        let span = Span::of(&rpc);
+        let last = span.last;
         self.sent_up_to = last;
         let bytes: usize = rpc.entries.iter().map(|entry| entry.as_log().wire_len()).sum();
         let charge = client.copies.charge(client.target, bytes as u64);
@@ -435,24 +440,25 @@ where
         let (body, entries) = wire::encode_append(rpc);
         // While the queue of a silent node is full, nobody looks at the answers that are late.
         let sent = client.links.send(client.target, client.lane, client.group, Kind::Append, body, entries);
-        let sent = time::timeout(APPEND_DEADLINE, sent).await.unwrap_or(Err(LinkError::Timeout));
+        let deadline = self.deadline;
+        let sent = time::timeout(deadline, sent).await.unwrap_or(Err(LinkError::Timeout));
         self.in_flight.push_back(Box::pin(async move {
             let answer = match sent {
-                Ok(pending) => pending.within(APPEND_DEADLINE).await,
+                Ok(pending) => pending.within(deadline).await,
                 Err(e) => Err(e),
             };
             sometimes!(matches!(answer, Err(LinkError::Timeout)), Mark::AppendTimedOut);
             if matches!(answer, Err(LinkError::Timeout | LinkError::Broken(_))) && planted(Bug::LostAppendCounted) {
-                return Ok((AppendEntriesResponse::Success.into_stream_result(prev, last), true));
+                return Ok((Ok(last), true));
             }
             let body = answer.map_err(|e| client.error(RPCTypes::AppendEntries, e))?;
             if let Some(charge) = charge {
                 charge.confirm();
             }
-            let response = client.append_answer(&body, term, began)?;
-            sometimes!(matches!(response, AppendEntriesResponse::Conflict), Mark::AppendConflict);
-            let whole = !matches!(&response, AppendEntriesResponse::PartialSuccess(to) if *to != last);
-            Ok((response.into_stream_result(prev, last), whole))
+            let response = client.append_answer(&body, span, term, began)?;
+            sometimes!(matches!(response, Err(AppendError::Conflict { .. })), Mark::AppendConflict);
+            let whole = response == Ok(last);
+            Ok((response, whole))
         }));
     }
 }

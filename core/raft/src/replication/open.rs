@@ -204,21 +204,21 @@ fn raft_config(group: GroupId, options: &GroupOptions) -> Result<Config, OpenErr
         heartbeat_interval: options.heartbeat.as_millis() as u64,
         election_timeout_min: min.as_millis() as u64,
         election_timeout_max: max.as_millis() as u64,
-        // With leader restore, a leader may commit an entry through its followers before its own fsync, restart in the
-        // same term, and then write another entry under the same log id.
-        enable_leader_restore: Some(planted(Bug::LeaderRestored)),
         enable_pre_vote: Some(true),
         // A leader stamps records, so a replica must not stand for election before the clock is settled. `open_group`
         // enables elections after that.
         enable_elect: false,
+        // Otherwise a former leader would stand for election at once, in spite of that.
+        enable_leader_restore: Some(false),
         // The log is the stream: only a replicated trim may cause a snapshot or a purge.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,
         install_snapshot_timeout: 120_000,
-        api_batch_linger_ms: 0,
+        // A proposal would wait for the next tick (`ticks.rs`).
+        api_batch_linger_ms: Some(0),
         max_payload_entries: 4096,
-        backoff: "50ms 100ms ...500ms".into(),
+        backoff: Some("50ms 100ms ...500ms".into()),
         ..Config::default()
     }
     .validate()
@@ -264,7 +264,8 @@ pub async fn open_group(
     let (working, idle) = mpsc::channel(1);
     let repairs = Repairs::new(replica.clone(), options, &working);
     let reclaim = Reclaim::new(replica.clone(), options, &working);
-    let machine = Machine::new(replica.clone(), last, membership, trim.clone(), options.level, working);
+    let store = LogStore::new(log.clone(), repairs.clone(), NodeId(identity.node));
+    let machine = Machine::new(replica.clone(), store.clone(), last, membership, trim.clone(), options.level, working);
     let answered = Arc::new(Answered::default());
     let copies = Arc::new(Copies::new(options.copy_limit.clone()));
     let spare = Arc::new(Spare::new(options.spare_delay));
@@ -272,7 +273,6 @@ pub async fn open_group(
     let network =
         Network::new(options.links.clone(), group.0, answered.clone(), copies.clone(), spare.clone(), awaited.clone());
     let config = Arc::new(raft_config(group, options)?);
-    let store = LogStore::new(log.clone(), repairs.clone(), NodeId(identity.node));
     let raft = RaftHandle::new(NodeId(identity.node), config, network, store, machine);
     let raft = Ticks::new(options.heartbeat, NodeId(identity.node), group).scope(raft).await;
     let raft = raft.map_err(|e| match replica.gave_up() {

@@ -32,7 +32,9 @@ pub type Member = openraft::BasicNode;
 /// A membership: voters (two sets during a change) and learners.
 pub type Membership = openraft::Membership<NodeId, Member>;
 /// A membership with the log id that set it.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, NodeId, Member>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+/// A group's encoded state, with its last log id and membership.
+pub type RaftSnapshot = openraft::Snapshot<CommittedLeaderId, Membership, Bytes>;
 
 /// openraft's type parameters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +48,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = EnvRuntime;
@@ -114,8 +118,7 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = Proposal;
-    type NodeId = NodeId;
-    type Node = Member;
+    type Membership = Membership;
 
     fn blank() -> Self {
         Payload { kind: EntryKind::Blank, bytes: Bytes::new() }
@@ -147,12 +150,23 @@ fn membership_of(kind: EntryKind, bytes: &Bytes) -> Option<Membership> {
 pub struct Entry {
     leader: CommittedLeaderId,
     log: LogEntry,
+    placeholders_end: Option<LogIndex>,
 }
 
 impl Entry {
     /// Wraps an entry read from the log or received from a peer.
     pub fn from_log(log: LogEntry) -> Entry {
-        Entry { leader: CommittedLeaderId::new(log.id().term.0), log }
+        Entry { leader: CommittedLeaderId::new(log.id().term.0), log, placeholders_end: None }
+    }
+
+    /// Stands for the entry `id`, in a range of committed entries that ends before `end`. See [`super::unapplied`].
+    pub(super) fn placeholder(id: BraidLogId, end: LogIndex) -> Entry {
+        Entry { placeholders_end: Some(end), ..Entry::from_log(LogEntry::new(id, EntryKind::Blank, Bytes::new())) }
+    }
+
+    /// The end of a placeholder's range. `None` for a real entry.
+    pub(super) fn placeholders_end(&self) -> Option<LogIndex> {
+        self.placeholders_end
     }
 
     /// The entry in the form of the log and the network.
@@ -189,11 +203,6 @@ impl RaftEntry for Entry {
 
     fn log_id_parts(&self) -> (&CommittedLeaderId, u64) {
         (&self.leader, self.log.id().index.0)
-    }
-
-    fn set_log_id(&mut self, new: LogId) {
-        self.leader = new.leader_id;
-        self.log.set_id(to_log_id(new));
     }
 
     fn get_membership(&self) -> Option<Membership> {

@@ -113,9 +113,11 @@ async fn run_appends(
         let mut work = Box::pin(async move {
             let _unanswered = unanswered;
             let leader_term = to_log_vote(&rpc.vote).term;
+            let span = wire::Span::of(&rpc);
             match raft.append_entries(rpc).await {
                 Ok(response) => {
-                    reply(&frame, wire::encode_append_reply(&response, grants.grant(leader_term, Instant::now())))
+                    let lease = grants.grant(leader_term, Instant::now());
+                    reply(&frame, wire::encode_append_reply(&response, span, lease))
                 }
                 Err(e) => error(&frame, &e),
             }
@@ -170,7 +172,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
     let raft = replica.raft();
     match frame.kind() {
         Kind::Vote => {
-            let rpc = wire::decode_vote(&frame.body)?;
+            let rpc = wire::decode_vote(&frame.body, replica.current_vote())?;
             wire::check_term(term(raft), &rpc.vote)?;
             let r = match replica.refuses(&rpc) {
                 Some(refusal) => refusal,
@@ -179,7 +181,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
             Ok(wire::encode_vote_reply(&r))
         }
         Kind::PreVote => {
-            let rpc = wire::decode_vote(&frame.body)?;
+            let rpc = wire::decode_vote(&frame.body, replica.current_vote())?;
             wire::check_term(term(raft), &rpc.vote)?;
             replica.note_candidate(&rpc);
             let r = match replica.refuses(&rpc) {

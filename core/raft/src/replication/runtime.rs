@@ -43,7 +43,7 @@ impl AsyncRuntime for EnvRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        time::sleep_until(ticks::align(deadline.0))
+        time::sleep_until(deadline.0)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
@@ -51,7 +51,7 @@ impl AsyncRuntime for EnvRuntime {
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        time::timeout_at(deadline.0, future)
+        time::timeout_at(ticks::align(deadline.0), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -81,6 +81,14 @@ pub struct EnvInstant(pub time::Instant);
 impl openraft_rt::Instant for EnvInstant {
     fn now() -> Self {
         EnvInstant(time::Instant::now())
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(EnvInstant)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(EnvInstant)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Timer coalescing: makes the Raft groups of a node tick together.
 //!
-//! At a tick, openraft checks whether a heartbeat or an election is due. It gives each group a random phase, so each tick would wake the
-//! node, and find the CPU's caches cold. It has no setting for that, so `runtime.rs` moves the deadlines of its `sleep_until`.
+//! openraft sets a timer for each group's next heartbeat and election. Each would wake the node by itself, and find the CPU's
+//! caches cold. So `runtime.rs` postpones the deadlines of its `timeout_at` to the next tick.
 //!
 //! Invariant: ticks only decide how soon a deadline is noticed. Leases and timeouts come from the clock.
 
@@ -18,9 +18,6 @@ const GROUPS_PER_PHASE: u32 = 16;
 
 /// Its multiples spread evenly over a period.
 const GOLDEN_RATIO: f64 = 0.618;
-
-/// openraft's only other `sleep_until` batches completed writes, for at most this long.
-const WRITE_BATCHING: Duration = Duration::from_micros(1);
 
 tokio::task_local! {
     static CURRENT: Option<Ticks>;
@@ -46,12 +43,9 @@ impl Ticks {
         CURRENT.scope(Some(self), start)
     }
 
-    /// The last tick up to `deadline`, or else the next one.
-    fn near(self, deadline: Instant, now: Instant) -> Instant {
-        if deadline - now <= WRITE_BATCHING {
-            return deadline;
-        }
-        (deadline.max(now + self.period) - self.phase).round_down(self.period) + self.phase
+    /// The first tick after `deadline`. Before it, openraft would only set the same timer again.
+    fn after(self, deadline: Instant) -> Instant {
+        (deadline - self.phase).round_down(self.period) + self.phase + self.period
     }
 }
 
@@ -66,7 +60,7 @@ pub(super) fn inherit<F: Future>(task: F) -> impl Future<Output = F::Output> {
 
 /// When this task wakes, if openraft asks for `deadline`.
 pub(super) fn align(deadline: Instant) -> Instant {
-    current().map_or(deadline, |ticks| ticks.near(deadline, Instant::now()))
+    current().map_or(deadline, |ticks| ticks.after(deadline))
 }
 
 #[cfg(test)]
@@ -84,23 +78,23 @@ mod tests {
 
     #[test]
     fn sixteen_groups_of_a_node_share_their_ticks_whatever_openraft_asks_for() {
-        let tick = ticks(1, 0).near(Instant::now() + 40 * MS, Instant::now());
-        let next = |node, group, asked: u32| ticks(node, group).near(tick + asked * MS, tick + MS) - tick;
-        assert_eq!([next(1, 0, 2), next(1, 6, 20), next(1, 15, 41)], [70 * MS; 3]);
-        assert_eq!([next(2, 0, 20), next(3, 0, 20), next(1, 16, 20)].map(|after| after.as_millis()), [43, 16, 43]);
+        let tick = ticks(1, 0).after(Instant::now());
+        let next = |node, group, asked: u32| ticks(node, group).after(tick + asked * MS) - tick;
+        assert_eq!([next(1, 0, 2), next(1, 6, 20), next(1, 15, 69)], [70 * MS; 3]);
+        assert_eq!([next(2, 0, 20), next(3, 0, 2), next(1, 16, 20)].map(|after| after.as_millis()), [43, 16, 43]);
     }
 
     #[test]
-    fn a_completed_write_waits_for_no_tick() {
-        let now = Instant::now();
-        assert_eq!(ticks(1, 1).near(now + WRITE_BATCHING, now), now + WRITE_BATCHING);
+    fn a_heartbeat_is_never_early_and_hardly_late() {
+        let tick = ticks(1, 0).after(Instant::now());
+        assert_eq!(ticks(1, 0).after(tick + MS + 200 * MS) - tick, 210 * MS);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_spawned_task_inherits_the_ticks() {
         let deadline = Instant::now() + 20 * MS;
         let spawn = async { EnvRuntime::spawn(async move { align(deadline) }).await.unwrap() };
-        assert_eq!(ticks(1, 1).scope(spawn).await, ticks(1, 1).near(deadline, Instant::now()));
+        assert_eq!(ticks(1, 1).scope(spawn).await, ticks(1, 1).after(deadline));
         assert_eq!(align(deadline), deadline);
     }
 }

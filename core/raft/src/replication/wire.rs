@@ -13,8 +13,8 @@ use braid_stream::ids::NodeId;
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -90,12 +90,13 @@ pub fn check_term(mine: Term, vote: &Vote) -> Result<(), WireError> {
 fn encode<T: Serialize>(value: &T) -> Bytes {
     let mut out = Vec::with_capacity(size_of::<T>());
     out.push(VERSION);
-    postcard::to_extend(value, out).expect("encoding into memory cannot fail").into()
+    postcard::to_extend(value, &mut out).expect("encoding into memory cannot fail");
+    out.into()
 }
 
 fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, WireError> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => postcard::from_bytes(rest).map_err(|e| WireError::Malformed(e.to_string())),
+        Some((&VERSION, rest)) => postcard::from_bytes(rest).map_err(|e| WireError::Malformed(format!("{e:?}"))),
         Some((&v, _)) => Err(WireError::Version(v)),
         None => Err(WireError::Malformed("no bytes".into())),
     }
@@ -160,26 +161,45 @@ enum AppendReply {
     HigherVote(VoteRepr),
 }
 
+/// The entries of an AppendEntries request. Its answer does not repeat them.
+#[derive(Clone, Copy)]
+pub struct Span {
+    /// The entry before the first one.
+    pub prev: Option<LogId>,
+    /// The last entry, or `prev` if there is none.
+    pub last: Option<LogId>,
+}
+
+impl Span {
+    /// The entries of `rpc`.
+    pub fn of(rpc: &AppendEntriesRequest<TypeConfig>) -> Span {
+        Span { prev: rpc.prev_log_id, last: rpc.last_log_id() }
+    }
+}
+
 /// Encodes the answer to AppendEntries. `lease`: how long this node will not vote for another leader.
-pub fn encode_append_reply(reply: &AppendEntriesResponse<TypeConfig>, lease: Duration) -> Bytes {
+pub fn encode_append_reply(reply: &AppendResult<TypeConfig>, span: Span, lease: Duration) -> Bytes {
     let reply = match reply {
-        AppendEntriesResponse::Success => AppendReply::Success,
-        AppendEntriesResponse::PartialSuccess(to) => AppendReply::Partial(to.map(id)),
-        AppendEntriesResponse::Conflict => AppendReply::Conflict,
-        AppendEntriesResponse::HigherVote(v) => AppendReply::HigherVote(vote(v)),
+        Ok(to) if *to == span.last => AppendReply::Success,
+        Ok(to) => AppendReply::Partial(to.map(id)),
+        Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+        Err(AppendError::HigherVote(v)) => AppendReply::HigherVote(vote(v)),
     };
     encode(&(reply, lease.as_millis() as u64))
 }
 
 /// Decodes the answer to AppendEntries, and the lease that it grants. Nodes of the first version grant one without
 /// saying how long it is.
-pub fn decode_append_reply(body: &[u8]) -> Result<(AppendEntriesResponse<TypeConfig>, Option<Duration>), WireError> {
+pub fn decode_append_reply(body: &[u8], span: Span) -> Result<(AppendResult<TypeConfig>, Option<Duration>), WireError> {
     let lease = decode::<(AppendReply, u64)>(body).ok().map(|(_, ms)| Duration::from_millis(ms));
     let reply = match decode(body)? {
-        AppendReply::Success => AppendEntriesResponse::Success,
-        AppendReply::Partial(to) => AppendEntriesResponse::PartialSuccess(to.map(un_id).transpose()?),
-        AppendReply::Conflict => AppendEntriesResponse::Conflict,
-        AppendReply::HigherVote(v) => AppendEntriesResponse::HigherVote(un_vote(v)?),
+        AppendReply::Success => Ok(span.last),
+        AppendReply::Partial(to) => Ok(to.map(un_id).transpose()?),
+        AppendReply::Conflict => {
+            let log_id = span.prev.ok_or_else(|| WireError::Malformed("a conflict before the first entry".into()))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        AppendReply::HigherVote(v) => Err(AppendError::HigherVote(un_vote(v)?)),
     };
     Ok((reply, lease))
 }
@@ -196,15 +216,19 @@ pub fn encode_vote(rpc: &VoteRequest<TypeConfig>) -> Bytes {
     encode(&VoteBody {
         vote: vote(&rpc.vote),
         last: rpc.last_log_id.map(id),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     })
 }
 
-/// Decodes a vote or pre-vote request.
-pub fn decode_vote(body: &[u8]) -> Result<VoteRequest<TypeConfig>, WireError> {
+/// Decodes a vote or pre-vote request for a replica whose vote is `mine`.
+///
+/// A request does not name the leader that hands over. It is that of the term before the candidate's, and a term has one
+/// leader.
+pub fn decode_vote(body: &[u8], mine: Vote) -> Result<VoteRequest<TypeConfig>, WireError> {
     let b: VoteBody = decode(body)?;
     let mut rpc = VoteRequest::new(un_vote(b.vote)?, b.last.map(un_id).transpose()?);
-    rpc.leadership_transfer = b.leadership_transfer;
+    let follows_predecessor = mine.committed && mine.leader_id.term + 1 == b.vote.term;
+    rpc.leadership_transfer_from = (b.leadership_transfer && follows_predecessor).then_some(mine);
     Ok(rpc)
 }
 
@@ -324,4 +348,50 @@ pub fn encode_vote_only(v: &Vote) -> Bytes {
 /// Decodes what [`encode_vote_only`] wrote.
 pub fn decode_vote_only(body: &[u8]) -> Result<Vote, WireError> {
     un_vote(decode(body)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(index: u64) -> LogId {
+        from_log_id(BraidLogId { term: Term(3), index: LogIndex(index) })
+    }
+
+    #[test]
+    fn the_answers_to_an_append_keep_their_released_bytes() {
+        let span = Span { prev: Some(entry(7)), last: Some(entry(9)) };
+        let lease = Duration::from_millis(100);
+        let answers: [(AppendResult<TypeConfig>, &[u8]); 4] = [
+            (Ok(span.last), &[1, 0, 100]),
+            (Ok(Some(entry(8))), &[1, 1, 1, 3, 8, 100]),
+            (Err(AppendError::Conflict { log_id: entry(7), hint: None }), &[1, 2, 100]),
+            (Err(AppendError::HigherVote(Vote::new(4, NodeId(2)))), &[1, 3, 4, 2, 0, 100]),
+        ];
+        for (answer, bytes) in answers {
+            assert_eq!(encode_append_reply(&answer, span, lease), bytes);
+            assert_eq!(decode_append_reply(bytes, span).unwrap(), (answer, Some(lease)));
+        }
+    }
+
+    #[test]
+    fn a_conflict_with_the_beginning_of_the_log_is_malformed() {
+        let span = Span { prev: None, last: Some(entry(0)) };
+        assert!(matches!(decode_append_reply(&[1, 2, 100], span), Err(WireError::Malformed(_))));
+    }
+
+    #[test]
+    fn a_transfer_ends_only_the_lease_of_the_leader_that_began_it() {
+        let leader = Vote::new_committed(3, NodeId(1));
+        let mut request = VoteRequest::new(Vote::new(4, NodeId(2)), Some(entry(9)));
+        assert_eq!(decode_vote(&encode_vote(&request), leader).unwrap(), request);
+
+        request.leadership_transfer_from = Some(leader);
+        let body = encode_vote(&request);
+        assert_eq!(body, [1, 4, 2, 0, 1, 3, 9, 1].as_slice());
+        assert_eq!(decode_vote(&body, leader).unwrap(), request);
+        for other in [Vote::new_committed(2, NodeId(3)), Vote::new_committed(4, NodeId(3)), Vote::new(3, NodeId(3))] {
+            assert_eq!(decode_vote(&body, other).unwrap().leadership_transfer_from, None);
+        }
+    }
 }

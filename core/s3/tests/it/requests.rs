@@ -35,7 +35,9 @@ async fn error_of_get(server: SocketAddr, limits: Limits) -> String {
 
 #[tokio::test]
 async fn the_bucket_is_in_the_path_or_in_the_host() {
-    tokio_rustls::rustls::crypto::ring::default_provider().install_default().unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
+    let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+    provider.install_default().unwrap();
     for (is_virtual_hosted, host, path) in [(false, "s3.test", "/lake/a/key"), (true, "lake.s3.test", "/a/key")] {
         let (server, head) = respond_once(200, "text").await;
         let client = reqwest::Client::builder().no_proxy().resolve("s3.test", server).resolve("lake.s3.test", server);

@@ -13,6 +13,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ProducerRefused, Progress, Receipt};
+use crate::versioned::DecodeError;
 
 const BOOKMARK_FOLLOWS: u64 = 0;
 
@@ -70,13 +71,16 @@ impl<'de> Visitor<'de> for ReceiptVisitor {
 /// Encodes a group's response to `OpenProducer` for another node. The receipts come last, where older nodes ignore them.
 pub fn encode_opened(opened: &Result<Vec<Progress>, ProducerRefused>) -> Vec<u8> {
     let receipts: Vec<&[Receipt]> = opened.iter().flatten().map(|shard| &shard.receipts[..]).collect();
-    postcard::to_stdvec(&(opened, receipts)).expect("plain data always encodes")
+    postcard::to_vec(&(opened, receipts)).expect("plain data always encodes")
 }
 
 /// The inverse of [`encode_opened`]. An older node sends no receipts.
-pub fn decode_opened(bytes: &[u8]) -> postcard::Result<Result<Vec<Progress>, ProducerRefused>> {
-    let (mut opened, rest): (Result<Vec<Progress>, ProducerRefused>, _) = postcard::take_from_bytes(bytes)?;
-    let receipts: Vec<Vec<Receipt>> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+pub fn decode_opened(bytes: &[u8]) -> Result<Result<Vec<Progress>, ProducerRefused>, DecodeError> {
+    let malformed = |_| DecodeError::Malformed { bytes: bytes.len() };
+    let (mut opened, rest): (Result<Vec<Progress>, ProducerRefused>, _) =
+        postcard::take_from_bytes(bytes).map_err(malformed)?;
+    let receipts: Vec<Vec<Receipt>> =
+        if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(malformed)? };
     for (shard, receipts) in opened.iter_mut().flatten().zip(receipts) {
         shard.receipts = receipts;
     }
@@ -108,7 +112,7 @@ mod tests {
         let plain = vec![1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
         let bookmarked = [&[0, 1][..], &[0xb0; 32], &plain].concat();
         for (bookmark, golden) in [(None, plain), (Some(BOOKMARK), bookmarked)] {
-            assert_eq!(postcard::to_stdvec(&receipt(bookmark)).unwrap(), golden);
+            assert_eq!(postcard::to_vec(&receipt(bookmark)).unwrap(), golden);
             assert_eq!(postcard::from_bytes(&golden.repeat(2)), Ok([receipt(bookmark); 2]));
         }
     }

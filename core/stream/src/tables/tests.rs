@@ -185,7 +185,7 @@ proptest! {
             let _ = tables.apply(&TableCommand::Write(vec![write(what, condition)]), LEVEL);
             prop_assert_eq!(tables.check(), Vec::<String>::new());
         }
-        let bytes = postcard::to_stdvec(&tables).unwrap();
+        let bytes = postcard::to_vec(&tables).unwrap();
         prop_assert_eq!(postcard::from_bytes::<Tables>(&bytes).unwrap(), tables);
     }
 }

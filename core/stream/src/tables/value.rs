@@ -145,7 +145,7 @@ impl FromStr for Number {
         // The bound comes first: an exponent can make a short text a very long number.
         let exponent = text.split_once(['e', 'E']).map_or(Ok(0), |(_, exponent)| exponent.parse::<i32>());
         let is_sound = text.len() <= 200 && exponent.is_ok_and(|it| it.abs() <= 400);
-        let number = Some(text).filter(|_| is_sound).and_then(|text| BigDecimal::from_str(text).ok());
+        let number = if is_sound { BigDecimal::from_str(text).ok() } else { None };
         Number::checked(number.ok_or(NotANumber)?)
     }
 }

@@ -177,7 +177,7 @@ fn a_shard_moves_twice_a_day_for_a_year() {
 #[test]
 fn the_long_chains_of_a_hand_over_take_at_most_12_mib() {
     let largest = SealedExtent { group: GroupId(u32::MAX), end: Offset(u64::MAX), last_time_ms: 1 << 48 };
-    assert!(postcard::to_stdvec(&largest).unwrap().len() * HAND_OVER_EXTENTS_MAX <= 12 << 20);
+    assert!(postcard::to_vec(&largest).unwrap().len() * HAND_OVER_EXTENTS_MAX <= 12 << 20);
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn golden_splits() {
 #[test]
 fn an_inverted_range_is_refused_even_from_a_checkpoint() {
     assert!(HashRange::new(HashKey(2), HashKey(1)).is_err());
-    let bytes = postcard::to_stdvec(&(HashKey(2), HashKey(1))).unwrap();
+    let bytes = postcard::to_vec(&(HashKey(2), HashKey(1))).unwrap();
     assert!(postcard::from_bytes::<HashRange>(&bytes).is_err());
 }
 

@@ -69,7 +69,7 @@ proptest! {
 
     #[test]
     fn a_decoded_name_is_a_valid_one(text in "\\PC{0,6}") {
-        let bytes = postcard::to_stdvec(&text).unwrap();
+        let bytes = postcard::to_vec(&text).unwrap();
         let decoded = postcard::from_bytes::<StreamName>(&bytes).ok();
         prop_assert_eq!(decoded, StreamName::parse(&text).ok());
         let decoded = postcard::from_bytes::<Zone>(&bytes).ok();

@@ -184,7 +184,7 @@ impl Posting {
 #[cfg(test)]
 mod tests {
     use braid_client::Offset;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::bus::queue::{Entry, Segment};

@@ -171,7 +171,7 @@ impl Drop for Download {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn no_range_ends_beyond_the_file() {

@@ -193,7 +193,7 @@ fn document(gateway: &Gateway, recipient: &Recipient, Assignment { execution, jo
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::jobs::topics;

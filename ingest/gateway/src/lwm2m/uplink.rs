@@ -291,7 +291,7 @@ async fn publish_values(peer: &Peer, event: &str, path: Option<&Path>, readings:
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -220,7 +220,7 @@ fn packet_bytes(input: &[u8]) -> Result<Option<usize>, End> {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -10,7 +10,6 @@ use braid_devices::tunnel::LineLocation;
 use braid_remote::dial::{Dialer, Stream};
 use tokio::time::timeout;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
@@ -19,7 +18,7 @@ use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, Signature
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn connect(location: &LineLocation) -> io::Result<Stream> {
-    let (provider, address) = (default_provider(), location.address.parse().map_err(io::Error::other)?);
+    let (provider, address) = (crate::tls::provider(), location.address.parse().map_err(io::Error::other)?);
     let pin = Pin { fingerprint: location.fingerprint.clone(), algorithms: provider.signature_verification_algorithms };
     let config = ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
     let config = config.expect("ring has them").dangerous().with_custom_certificate_verifier(Arc::new(pin));

@@ -2,7 +2,7 @@
 
 use braid_remote::wire::{Call, HELLO_TIMEOUT, Hello, Reply, receive, send};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

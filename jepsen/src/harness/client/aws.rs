@@ -66,6 +66,7 @@ impl Aws {
     pub fn new(address: SocketAddr, ca: &[u8], key: &AccessKey) -> Result<Aws> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca)?)?;
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange (docs/operate/security.md)")]
         let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

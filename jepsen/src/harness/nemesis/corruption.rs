@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use braid_client::ReplicaRemedy;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::Turn;
@@ -93,7 +93,7 @@ pub(super) async fn delete_index(turn: &mut Turn<'_>) -> Result<Effect> {
     Ok(Effect { count, unit: "files deleted".into() })
 }
 
-fn choose(data_dir: &Path, flip: bool, rng: &mut impl Rng) -> Result<Patch> {
+fn choose(data_dir: &Path, flip: bool, rng: &mut impl RngExt) -> Result<Patch> {
     let mut candidates = files(data_dir)?;
     candidates.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

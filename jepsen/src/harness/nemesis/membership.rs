@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use braid_client::{ClusterNode, NodeStanding};
 use braid_stream::NodeId;
-use rand::Rng;
+use rand::RngExt;
 
 use super::Turn;
 use crate::harness::history::Effect;

@@ -19,7 +19,7 @@ use anyhow::{Context, Result};
 use braid_stream::{GroupId, NodeId};
 use futures_util::future::join_all;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 

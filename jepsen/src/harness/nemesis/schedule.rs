@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use serde::{Deserialize, Serialize};
@@ -113,7 +113,7 @@ impl Schedule {
     }
 
     /// The episode that follows `played` others, which took `elapsed`.
-    pub(super) fn next(&self, played: usize, elapsed: Duration, rng: &mut impl Rng) -> Option<Episode> {
+    pub(super) fn next(&self, played: usize, elapsed: Duration, rng: &mut impl RngExt) -> Option<Episode> {
         let Some(duration) = self.random_for else { return self.episodes.get(played).cloned() };
         if elapsed >= duration {
             return None;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use braid_stream::NodeId;
 use futures_util::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rustix::process::Signal;
 

@@ -41,7 +41,7 @@ pub(super) async fn run(clients: Clients<'_>) -> Result<()> {
 /// Runs one member after the other.
 async fn members(clients: Clients<'_>, slot: usize, processed: &Mutex<HashSet<RecordId>>) {
     let stream = clients.testbed.client.stream(&clients.stream.to_string());
-    for generation in 0u64.. {
+    for generation in 0..=u64::MAX {
         tokio::time::sleep(clients.pace()).await;
         let options = GroupOptions::default().start(Position::TrimHorizon).session(SESSION);
         let Ok(mut member) = stream.group("readers", options.member(format!("m{slot}-{generation}"))).await else {

@@ -233,7 +233,7 @@ where
 {
     let unreadable = |error| Error::new(Reason::Unsupported, format!("this version can't read the call: {error}"));
     let served = Box::pin(serve(postcard::from_bytes(request).map_err(unreadable)?));
-    Ok(postcard::to_stdvec(&served.await?).expect("a reply can be encoded").into())
+    Ok(postcard::to_vec(&served.await?).expect("a reply can be encoded").into())
 }
 
 pub fn late(group: GroupId) -> Error {

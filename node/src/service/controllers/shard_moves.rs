@@ -275,7 +275,7 @@ fn check_fits_one_message(group: &GroupHandle, seal: &SealExtents) -> Result<(),
     if is_sealed {
         return Ok(()); // the move can only go forward, and a target on the same node takes any size
     }
-    let bytes = postcard::to_stdvec(&hand_over).expect("plain data always encodes").len();
+    let bytes = postcard::to_vec(&hand_over).expect("plain data always encodes").len();
     // The message also has tokens and readers, and producers go on writing until the seal.
     let margin = bytes / 8;
     check_extents_size(bytes + margin).map_err(|too_long| {

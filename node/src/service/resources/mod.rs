@@ -293,7 +293,7 @@ fn request_digest(token: &str, content: impl Serialize) -> Result<RequestDigest,
     if token.is_empty() {
         random::fill(&mut digest);
     } else {
-        let encoded = postcard::to_stdvec(&(token, content)).expect("plain data always encodes");
+        let encoded = postcard::to_vec(&(token, content)).expect("plain data always encodes");
         digest.copy_from_slice(&Sha256::digest(encoded)[..16]);
     }
     Ok(RequestDigest(digest))

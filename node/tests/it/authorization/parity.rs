@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use braid_proto::v1::change_attributes_request::Change as Attribute;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tonic::Code;
 
@@ -61,7 +61,7 @@ fn random_statement(rng: &mut ChaCha8Rng, resources: &[&str]) -> Value {
         "braid:UpdateStream",
         "braid:ChangeAttributes",
     ];
-    let mut actions: Vec<String> = OPERATIONS.choose_multiple(rng, 8).map(|name| format!("kinesis:{name}")).collect();
+    let mut actions: Vec<String> = OPERATIONS.sample(rng, 8).map(|name| format!("kinesis:{name}")).collect();
     actions.push(patterns.choose(rng).unwrap().to_string());
     let conditions = [
         json!({ "StringEquals": { "aws:ResourceTag/team": "web" } }),

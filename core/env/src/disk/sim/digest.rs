@@ -28,13 +28,12 @@ impl Digest {
     /// Includes the length: "ab", "c" differs from "a", "bc".
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
         let mut lanes = [self.0; LANES];
-        let mut blocks = bytes.chunks_exact(LANES * WORD);
-        for block in &mut blocks {
-            for (lane, word) in lanes.iter_mut().zip(block.chunks_exact(WORD)) {
+        let (blocks, rest) = bytes.as_chunks::<{ LANES * WORD }>();
+        for block in blocks {
+            for (lane, word) in lanes.iter_mut().zip(block.as_chunks::<WORD>().0) {
                 *lane = step(*lane, word_of(word));
             }
         }
-        let rest = blocks.remainder();
         if bytes.len() > rest.len() {
             self.numbers(lanes);
         }

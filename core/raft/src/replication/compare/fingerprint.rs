@@ -34,5 +34,5 @@ impl Fingerprint {
 
 /// One checksum for many fingerprints. Replicas that have the same need not send them.
 pub(super) fn digest(fingerprints: &[Fingerprint]) -> u32 {
-    crc32fast::hash(&postcard::to_stdvec(fingerprints).expect("numbers can be encoded"))
+    crc32fast::hash(&postcard::to_vec(fingerprints).expect("numbers can be encoded"))
 }

@@ -44,7 +44,7 @@ pub(super) struct Erased {
 
 impl Step<'_> {
     pub(super) async fn ask<Reply: DeserializeOwned>(&self, node: NodeId, request: Request) -> Result<Reply, Refusal> {
-        let body = postcard::to_stdvec(&(VERSION, request))?;
+        let body = postcard::to_vec(&(VERSION, request))?;
         if node == self.me {
             return Ok(postcard::from_bytes(&answer(self.leader, &body).await?)?);
         }
@@ -71,9 +71,9 @@ pub async fn answer(replica: &GroupReplica, body: &[u8]) -> Result<Bytes, Refusa
     let [VERSION, request @ ..] = body else { return Err("its digests have another version".into()) };
     let reply = match postcard::from_bytes(request)? {
         Request::State { applied_min, preferred } => {
-            postcard::to_stdvec(&state::answer(replica, LogIndex(applied_min), LogIndex(preferred)).await?)?
+            postcard::to_vec(&state::answer(replica, LogIndex(applied_min), LogIndex(preferred)).await?)?
         }
-        Request::Records { entries, digest } => postcard::to_stdvec(&records::answer(replica, entries, digest).await?)?,
+        Request::Records { entries, digest } => postcard::to_vec(&records::answer(replica, entries, digest).await?)?,
         Request::Refill(Erased { entries, why, has_source }) => {
             replica.repairs.note_erased(&why, LogIndex(entries.start)..LogIndex(entries.end), has_source);
             Vec::new()

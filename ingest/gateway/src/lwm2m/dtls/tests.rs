@@ -1,6 +1,6 @@
 //! The client here is `dimpl`'s own. The scenarios in `cli/tests/it/devices/` use OpenSSL and GnuTLS.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

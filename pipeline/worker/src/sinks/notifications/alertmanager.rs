@@ -33,7 +33,7 @@ pub(super) async fn send(endpoint: &Endpoint, wording: &Wording, transitions: &[
 
 /// If the alert goes to Alertmanager, sends all firing keys again: at once, and then every minute.
 pub async fn remind(context: &Context, spec: &Alert, latest: &Mutex<Latest>, health: &Health) -> Infallible {
-    let Ok(Some(Recipient::Alertmanager(url))) = spec.recipient() else { return std::future::pending().await };
+    let Ok(Some(Recipient::Alertmanager(url))) = spec.recipient() else { std::future::pending::<!>().await };
     let _held = health.hold(Part::Reminders);
     loop {
         match remind_of_all(context, spec, &url, latest).await {

@@ -64,7 +64,7 @@ fn watchdog() -> Arc<AtomicU64> {
         loop {
             std::thread::sleep(Duration::from_secs(1));
             let busy =
-                counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |ticks| (ticks > 0).then_some(ticks + 1));
+                counter.try_update(Ordering::Relaxed, Ordering::Relaxed, |ticks| (ticks > 0).then_some(ticks + 1));
             if busy.is_ok_and(|ticks| ticks > SECONDS_MAX) {
                 std::process::abort();
             }

@@ -167,8 +167,8 @@ async fn receive(stdout: &mut BufReader<ChildStdout>) -> io::Result<Outputs> {
 
 fn own_program() -> io::Result<PathBuf> {
     if cfg!(test) {
-        // Unit tests run from `deps/`, below the program.
-        Ok(std::env::current_exe()?.with_file_name("../braid-worker"))
+        // Unit tests run from `build/PACKAGE/HASH/out/`, below the program.
+        Ok(std::env::current_exe()?.with_file_name("../../../../braid-worker"))
     } else if cfg!(target_os = "linux") {
         // Also after an upgrade has replaced the file.
         Ok("/proc/self/exe".into())
