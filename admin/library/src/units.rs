@@ -31,6 +31,11 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     // A size that overflows comes back as the maximum.
     let size = text.trim().parse().ok().map(|ByteSize(bytes)| bytes).filter(|&bytes| bytes < u64::MAX);
+    // bytesize would read `1.5` as one byte.
+    let lacks_unit = text.contains('.') && !text.contains(char::is_alphabetic);
+    if lacks_unit {
+        return Err(format!("{text:?} lacks a unit, as in 1.5MiB"));
+    }
     size.ok_or_else(|| format!("{text:?} is not a size such as 1024, 64KiB, 1.5MiB or 4MB"))
 }
 

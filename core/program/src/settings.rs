@@ -32,6 +32,10 @@ pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 
 /// Bytes: `1024`, `64KiB`, `1.5MiB`, `4MB`.
 pub fn parse_size(text: &str) -> Option<u64> {
+    // bytesize would read `1.5` as one byte.
+    if text.contains('.') && !text.contains(char::is_alphabetic) {
+        return None;
+    }
     // A size that overflows comes back as the maximum.
     let bytes = text.parse().ok().map(|bytesize::ByteSize(bytes)| bytes);
     bytes.filter(|bytes| *bytes < u64::MAX && !text.starts_with('+'))
@@ -86,6 +90,7 @@ mod tests {
         for (text, expected) in [
             ("\n\ncount = 'sesame'", "line 3: expected u32"),
             ("bytes = '4GiB'", "line 1: this size is too large"),
+            ("bytes = '1.5'", "line 1: expected a number of bytes"),
             ("bytes = -1", "line 1: expected a number of bytes"),
             ("bytes = 'sesame'", "line 1: expected a number of bytes"),
             ("\ncount = 'sesame", "line 2: "),

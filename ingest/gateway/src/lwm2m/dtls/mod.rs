@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use braid_devices::lwm2m::content::big_endian;
+use dimpl::crypto::Dtls12CipherSuite;
 use dimpl::{Config, Dtls, Error, Output, PskResolver, SecurityError};
 use tracing::info;
 
@@ -79,6 +80,8 @@ pub enum Greeting {
 impl Listener {
     pub fn new() -> Result<Listener, Error> {
         let config = Config::builder().with_psk_server(None, Arc::new(OfferedKey)).require_client_certificate(false);
+        // With another suite, a ClientKeyExchange has more than the identity.
+        let config = config.dtls12_cipher_suites(&[Dtls12CipherSuite::PSK_AES128_CCM_8]);
         let config = config.handshake_timeout(HANDSHAKE_TIMEOUT).flight_retries(FLIGHT_RETRIES).build()?;
         Ok(Listener { config: Arc::new(config), newer: HashMap::new(), older: HashMap::new(), next_log: None })
     }

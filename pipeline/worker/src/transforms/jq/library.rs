@@ -90,7 +90,11 @@ impl Library {
                  your system's (libjq1), run scripts/libjq, or set BRAID_LIBJQ"
             )
         };
-        let library = Library::open(path).map_err(|error| unusable(format!("it can't be loaded ({error})")))?;
+        let library = Library::open(path).map_err(|error| {
+            // Only the system's message names the file.
+            let cause = std::error::Error::source(&error).unwrap_or(&error);
+            unusable(format!("it can't be loaded ({cause})"))
+        })?;
         let beyond_a_double = b"9007199254740993";
         if !library.parse(beyond_a_double).is_ok_and(|number| number.into_json() == beyond_a_double) {
             return Err(unusable(format!("{} is a version that rounds large numbers", path.display())));
