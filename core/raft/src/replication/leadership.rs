@@ -137,7 +137,6 @@ impl GroupReplica {
     }
 
     async fn offer(self: &Arc<Self>, to: NodeId, inquiry: Inquiry, wait: Duration) -> Transfer {
-        let term = to_log_vote(&self.raft().server_metrics().borrow_watched().vote).term;
         if !self.is_leader() {
             return Transfer::Done;
         }
@@ -153,6 +152,7 @@ impl GroupReplica {
             return Transfer::Refused { why: format!("node {to}: {why}"), silent };
         }
         let leaving = if self.excessive_flush_time().is_some() { Some(self.drain().await) } else { None };
+        let term = to_log_vote(&self.current_vote()).term;
         if let Err(why) = self.raft().trigger().transfer_leader(to).await {
             return Transfer::Refused { why: why.to_string(), silent: false };
         }
@@ -372,7 +372,7 @@ impl GroupReplica {
     /// Steps down, so that an election follows.
     ///
     /// A leader whose transfer is not taken takes no writes and sends no heartbeats, and if its log is the longest, no other
-    /// replica can win. openraft lets it stand for election, but only if it may lead and wins a pre-vote.
+    /// replica can win. openraft lets it stand for election, but only if it still votes and wins a pre-vote.
     ///
     /// So it votes in the next term, for `NOBODY`. It must not vote for a real node: a node that hears of a vote for itself
     /// without having asked for it believes that it is a candidate, and then does nothing more.

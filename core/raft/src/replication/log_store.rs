@@ -16,10 +16,12 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use braid_env::time;
-use braid_log::{Log, LogIndex, ReadError};
+use braid_log::{EntryKind, Log, LogIndex, ReadError};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::ids::NodeId;
 use futures_util::{Stream, stream};
@@ -37,8 +39,8 @@ pub const RPC_BYTES_MAX: usize = 2 << 20;
 /// Bytes of entries that apply reads at once.
 pub const APPLY_BYTES_MAX: usize = 4 << 20;
 
-/// How often a slow read for a follower checks that this replica still leads.
-const VOTE_CHECK: Duration = Duration::from_millis(250);
+/// How often a slow read for a follower checks that it is still needed.
+const READ_CHECK: Duration = Duration::from_millis(250);
 
 /// The log of one replica, as openraft sees it. Clones share the log.
 #[derive(Clone)]
@@ -46,6 +48,8 @@ pub struct LogStore {
     log: Log,
     repairs: Arc<Repairs>,
     placeholders: Arc<Placeholders>,
+    /// Counts the membership entries that are appended.
+    memberships: Arc<AtomicU64>,
     /// This node.
     me: NodeId,
 }
@@ -53,7 +57,7 @@ pub struct LogStore {
 impl LogStore {
     /// Wraps an open log.
     pub fn new(log: Log, repairs: Arc<Repairs>, me: NodeId) -> LogStore {
-        LogStore { log, repairs, placeholders: Arc::default(), me }
+        LogStore { log, repairs, placeholders: Arc::default(), memberships: Arc::default(), me }
     }
 
     /// The first entries of `range`, for the state machine.
@@ -132,11 +136,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let vote = self.log.vote();
+        let configuration = || (self.log.vote(), self.memberships.load(Relaxed));
+        let before = configuration();
         let mut read = pin!(self.read(LogIndex(start)..LogIndex(end), RPC_BYTES_MAX));
-        // A former leader's purge waits for this read, and with it its votes and appends. They must not wait for a repair.
-        while self.log.vote() == vote {
-            if let Ok(entries) = time::timeout(VOTE_CHECK, &mut read).await {
+        // Once this replica no longer leads the follower, a purge waits for this read, and with it all votes and appends. They
+        // must not wait for a repair.
+        while configuration() == before {
+            if let Ok(entries) = time::timeout(READ_CHECK, &mut read).await {
                 return entries;
             }
         }
@@ -236,7 +242,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().inspect(|entry| self.placeholders.note_appended(entry));
+        let entries = entries.into_iter().inspect(|entry| {
+            if entry.as_log().kind() == EntryKind::Membership {
+                self.memberships.fetch_add(1, Relaxed);
+            }
+            self.placeholders.note_appended(entry);
+        });
         let entries = entries.map(Entry::into_log).collect();
         if planted(Bug::FlushedTooEarly) {
             callback.io_completed(Ok(()));
