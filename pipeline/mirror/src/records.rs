@@ -64,6 +64,8 @@ struct Transfer {
 struct Transferred {
     bytes: u64,
     took: Duration,
+    /// The response had about as much as the request allowed.
+    is_full: bool,
 }
 
 impl TransferMemory {
@@ -156,10 +158,10 @@ impl Session<'_> {
             tokio::select! {
                 biased;
                 Some((Transfer { is_poll, in_flight_bytes, .. }, transferred)) = transfers.next() => {
-                    let Transferred { bytes, took } = transferred?;
+                    let Transferred { bytes, took, is_full } = transferred?;
                     window.note_response(bytes);
                     if bytes > 0 {
-                        window.note_time(in_flight_bytes, took);
+                        window.note_time(in_flight_bytes, took, is_full);
                     }
                     let is_busy = bytes > 0 || self.state().is_switching;
                     pause = if is_busy { POLL_PAUSE.0 } else { POLL_PAUSE.1.min(2 * pause) };
@@ -206,12 +208,13 @@ impl Session<'_> {
         }
         let records: u64 = slices.iter().map(|(_, slice)| u64::from(slice.count)).sum();
         let bytes = slices.iter().map(|(_, slice)| slice.records.len() as u64).sum();
+        let is_full = slices.iter().map(|(_, slice)| slice.size()).sum::<u64>() >= transfer.bytes_max / 2;
         if records > 0 {
             let needs_key = reads.iter().any(|read| read.is_encrypted);
             self.target.write(WriteCall::Append { slices, needs_key }).await?;
         }
         self.note_transfer(&reads, asked_ms, records);
-        Ok(Transferred { bytes, took: began.elapsed() })
+        Ok(Transferred { bytes, took: began.elapsed(), is_full })
     }
 
     /// Fails unless the read continues at `next`, or the records between may be left out.

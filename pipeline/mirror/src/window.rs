@@ -49,8 +49,10 @@ impl Window {
     }
 
     /// Notes how long a transfer took that began with `in_flight` bytes on the link, its own included.
-    pub fn note_time(&mut self, in_flight: u64, took: Duration) {
-        if took < TRANSFER_TIME.0 {
+    ///
+    /// A small response is quick on any link, so only one that `is_full` grows the window.
+    pub fn note_time(&mut self, in_flight: u64, took: Duration, is_full: bool) {
+        if is_full && took < TRANSFER_TIME.0 {
             self.bytes = self.bytes.max(GROWTH * in_flight).min(TRANSFERS_MAX * TRANSFER_BYTES_MAX);
         } else if took > TRANSFER_TIME.1 {
             self.bytes = self.bytes.min(in_flight / 2).max(BYTES_MIN);
@@ -70,7 +72,7 @@ mod tests {
         let in_flight = window.transfers() as u64 * response;
         let took = Duration::from_millis(80 + in_flight * 1_000 / bytes_per_s);
         window.note_response(response);
-        window.note_time(in_flight, took);
+        window.note_time(in_flight, took, true);
         took
     }
 
@@ -82,6 +84,13 @@ mod tests {
                 assert!(round(&mut window, bytes_per_s, 0) < TIMEOUT, "at {bytes_per_s} bytes/s");
             }
         }
+    }
+
+    #[test]
+    fn a_quick_poll_beside_slow_transfers_leaves_the_window_alone() {
+        let mut window = Window::new(2 << 20);
+        window.note_time(2 << 20, Duration::from_millis(100), false);
+        assert_eq!(window.transfers(), 2);
     }
 
     #[test]

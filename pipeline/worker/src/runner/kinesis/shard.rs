@@ -17,7 +17,7 @@ use crate::stall::Stall;
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// What a read reserves. A page may have 10 MiB, but Kinesis allows a shard 2 MiB/s, so few are larger than this.
+/// What a read reserves. A page of a backlog may have 10 MiB, but Kinesis then throttles the shard to 2 MiB/s.
 const PAGE_BYTES: u64 = 4 << 20;
 
 /// Kinesis may show a record some time after its arrival.
