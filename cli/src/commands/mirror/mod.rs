@@ -83,7 +83,7 @@ pub enum Command {
 
 #[derive(clap::Args)]
 pub struct Flags {
-    /// The source's nodes, separated by commas: [https://]HOST[:PORT]. The worker connects to these alone
+    /// The source's nodes, separated by commas: HOST, HOST:PORT or `https://HOST:PORT`. The worker connects to these alone
     #[arg(long, value_name = "ENDPOINTS")]
     from: Option<String>,
     /// Add a stream, or all that match a pattern such as 'shop-*'; repeat it for several

@@ -216,7 +216,10 @@ async fn rival(
     };
     let namespace = |name: &str| name.rsplit_once('/').map(|(namespace, _)| namespace.to_owned());
     for other in mirrors.into_iter().filter(|other| other.name != name && namespace(&other.name) == namespace(name)) {
-        if let Some(why) = other.denied {
+        // A mirror that may not run is denied too, but shows its spec.
+        if let Some(why) = other.denied
+            && other.spec.is_empty()
+        {
             unchecked(why);
             continue;
         }
