@@ -105,7 +105,7 @@ impl TestCluster {
             let mut config = config(self.dir.path(), i + 1, &zone(i), &self.seeds, &peer, &client);
             change(&mut config);
             self.configs.push(config.clone());
-            self.nodes.push(Some(Node::start_on(config, l).await.unwrap()));
+            self.nodes.push(Some(start_when_closed(config, l).await));
         }
     }
 
@@ -115,7 +115,7 @@ impl TestCluster {
         let config = &mut self.configs[i];
         config.peer_advertise = listeners.peer.local_addr().unwrap().to_string();
         config.client_advertise = listeners.client.local_addr().unwrap().to_string();
-        self.nodes[i] = Some(Node::start_on(config.clone(), listeners).await.unwrap());
+        self.nodes[i] = Some(start_when_closed(config.clone(), listeners).await);
     }
 
     /// Adds a node with an empty disk to the cluster.
@@ -190,4 +190,17 @@ pub async fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>)
         assert!(start.elapsed() < BOUND, "waited {BOUND:?} for {what}");
         braid_env::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// A real node's index is closed when its process ends. Here, that is left to the last of the former node's tasks.
+async fn start_when_closed(config: NodeConfig, listeners: Listeners) -> Node {
+    let lock = config.data_dir.join("index/LOCK");
+    eventually("the record index is closed", || (!is_open(&lock)).then_some(())).await;
+    Node::start_on(config, listeners).await.unwrap()
+}
+
+/// Whether this process has the file open. Always `false` without Linux's `/proc`.
+fn is_open(file: &Path) -> bool {
+    let mut descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    descriptors.any(|descriptor| descriptor.path().read_link().is_ok_and(|target| target == file))
 }
