@@ -433,7 +433,7 @@ async fn replica_facts(
     let applied = match &state {
         State::Data(group) => group.applied().map(LogIndex),
         // The first entry is a membership, which does not change the catalog.
-        State::Catalog(_) => Some(*replica.applied().borrow()).filter(|_| log.last_id().is_some()),
+        State::Catalog(_) => log.last_id().map(|_| *replica.applied().borrow()),
     };
     let end = entries.last().map(|entry| entry.id()).or(purged);
     if log.purged() != purged || log.last_id() != end || replica.status().replica.running.is_err() {
@@ -451,7 +451,7 @@ async fn replica_facts(
             });
             let (entries, checkpoints) = (&entries[..], &checkpoints[..]);
             let facts = ReplicaFacts { node: number, group, entries, checkpoints, applied, state: &**data };
-            let index = Some(index).filter(|_| applied.unwrap_or_default() >= newest);
+            let index = (applied.unwrap_or_default() >= newest).then_some(index);
             let rows = index.and_then(|index| {
                 counters::check_rows(number, data, &GroupRows(index, data.id()), log.first_index().0)
             });

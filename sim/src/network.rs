@@ -276,10 +276,10 @@ impl Network {
         net.listeners.retain(|_, listener| listener.pid != pid);
         let mut resets = Vec::new();
         for (&id, conn) in &mut net.connections {
-            for side in 0..2 {
-                if conn.ends[side].pid == pid && conn.ends[side].state != EndState::Gone {
-                    let was_open = conn.ends[side].state == EndState::Open;
-                    conn.ends[side].state = EndState::Gone;
+            for (side, end) in conn.ends.iter_mut().enumerate() {
+                if end.pid == pid && end.state != EndState::Gone {
+                    let was_open = end.state == EndState::Open;
+                    end.state = EndState::Gone;
                     if was_open {
                         resets.push((id, other(side)));
                     }
@@ -301,9 +301,9 @@ impl Network {
         net.listeners.retain(|_, listener| listener.host != host);
         let mut half_open = 0;
         for conn in net.connections.values_mut() {
-            for side in 0..2 {
-                if conn.ends[side].host == host && conn.ends[side].state != EndState::Gone {
-                    conn.ends[side].state = EndState::Gone;
+            for end in &mut conn.ends {
+                if end.host == host && end.state != EndState::Gone {
+                    end.state = EndState::Gone;
                     half_open += 1;
                 }
             }

@@ -82,7 +82,7 @@ async fn watch(world: World) {
 
 async fn write(client: Client, written: Arc<AtomicU64>) {
     let producer = client.producer("s", ProducerOptions::default()).await.unwrap();
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         producer.put(PutRecord::new(number.to_string(), vec![0; 1_000])).await.unwrap();
         written.fetch_add(1, Ordering::Relaxed);
         time::sleep(SECOND / 5).await;
