@@ -13,7 +13,7 @@ from manual import ROOT
 def copy_example(language, directory):
     """The copy is in src/example, where Go looks for the package `example`."""
     shutil.copytree(ROOT / "proto/proto", directory / "proto")
-    built = shutil.ignore_patterns("bin", "braid", "dist", "google", "node_modules")
+    built = shutil.ignore_patterns("bin", "braid", "google", "node_modules")
     return shutil.copytree(ROOT / "proto/examples" / language, directory / "src/example", ignore=built)
 
 
@@ -22,7 +22,7 @@ def build_typescript(directory):
     example = copy_example("typescript", directory)
     for command in guide.commands("ts_proto_out"):
         subprocess.run(command, shell=True, cwd=example, check=True)
-    return {name: ["node", example / f"dist/{name}.js"] for name in ("producer", "consumer")}
+    return {name: ["node", example / f"{name}.ts"] for name in ("producer", "consumer")}
 
 
 def build_go(directory):

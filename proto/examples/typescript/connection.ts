@@ -3,8 +3,8 @@
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as grpc from "@grpc/grpc-js";
-import { BraidClient, ErrorDetail } from "./braid/v1/braid.js";
-import { Status } from "./google/rpc/status.js";
+import { BraidClient, ErrorDetail } from "./braid/v1/braid.ts";
+import { Status } from "./google/rpc/status.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
 // These take about two minutes, which outlasts an election or a node's restart.
@@ -48,11 +48,11 @@ export function call<Request, Response>(method: Method<Request, Response>, reque
 
 /** A failure after which another attempt can succeed. */
 export class RetryableError extends Error {
-  constructor(
-    message: string,
-    readonly retryAfterMs: number,
-  ) {
+  readonly retryAfterMs: number;
+
+  constructor(message: string, retryAfterMs: number) {
     super(message);
+    this.retryAfterMs = retryAfterMs;
   }
 }
 

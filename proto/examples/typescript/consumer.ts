@@ -1,13 +1,13 @@
 // Prints a stream's records, KEY<tab>DATA, in each key's order, until it is stopped. Reports any that it has missed.
 //
-//   node dist/consumer.js ADDRESS STREAM POSITIONS_FILE
+//   node consumer.ts ADDRESS STREAM POSITIONS_FILE
 //
 // It saves its positions after it has printed, so a crash may repeat each shard's last event.
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import * as v1 from "./braid/v1/braid.js";
-import { call, connect, retry } from "./connection.js";
+import * as v1 from "./braid/v1/braid.ts";
+import { call, connect, retry } from "./connection.ts";
 
 // The node ends a subscription after five minutes.
 const SUBSCRIPTION_TIMEOUT_MS = 330_000;

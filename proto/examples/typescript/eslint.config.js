@@ -2,7 +2,7 @@ import { defineConfig } from "eslint/config";
 import typescript from "typescript-eslint";
 
 export default defineConfig(
-  { ignores: ["braid", "dist", "google"] },
+  { ignores: ["braid", "google"] },
   {
     files: ["*.ts"],
     extends: [typescript.configs.recommendedTypeChecked],

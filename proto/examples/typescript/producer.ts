@@ -1,13 +1,13 @@
 // Stores the lines of its input, KEY<tab>DATA, exactly once and in each key's order.
 //
-//   node dist/producer.js ADDRESS STREAM NAME < FILE
+//   node producer.ts ADDRESS STREAM NAME < FILE
 //
 // A record's number is its line number. After a failure, run it again with the same NAME and FILE: it stores the rest.
 
 import { createHash } from "node:crypto";
 import { createInterface } from "node:readline";
-import * as v1 from "./braid/v1/braid.js";
-import { call, connect, retry, RetryableError } from "./connection.js";
+import * as v1 from "./braid/v1/braid.ts";
+import { call, connect, retry, RetryableError } from "./connection.ts";
 
 const BATCH_RECORDS = 500;
 // A shard admits all of a call's numbered records or none, so stay well below the 1 MiB that it takes in a second.
