@@ -215,6 +215,8 @@ pub(crate) enum Wire {
     Plain(net::Stream),
     /// Accepted, but not read from or written to yet.
     Shaking(Box<Accept<net::Stream>>, Option<NodeTls>),
+    /// The handshake has failed in this way. A server may still try to flush.
+    Failed(io::ErrorKind),
     Server(Box<server::TlsStream<net::Stream>>),
     Client(Box<client::TlsStream<net::Stream>>),
 }
@@ -235,13 +237,19 @@ impl Wire {
 
     /// Does the handshake if needed. Ready when bytes can be transferred. Notes in `other_end` which node called.
     pub fn poll_shaken(&mut self, cx: &mut Context<'_>, other_end: &OtherEnd) -> Poll<io::Result<()>> {
-        if let Wire::Shaking(accept, node) = self {
-            let shaken = ready!(Pin::new(&mut **accept).poll(cx))?;
+        let (accept, node) = match self {
+            Wire::Shaking(accept, node) => (accept, node),
+            Wire::Failed(kind) => return Poll::Ready(Err(io::Error::new(*kind, "the TLS handshake has failed"))),
+            Wire::Plain(_) | Wire::Server(_) | Wire::Client(_) => return Poll::Ready(Ok(())),
+        };
+        let shaken = ready!(Pin::new(&mut **accept).poll(cx)).and_then(|shaken| {
             if let Some(tls) = node {
                 other_end.set(tls.judge(shaken.get_ref().1)?);
             }
-            *self = Wire::Server(Box::new(shaken));
-        }
+            Ok(shaken)
+        });
+        let shaken = shaken.inspect_err(|error| *self = Wire::Failed(error.kind()))?;
+        *self = Wire::Server(Box::new(shaken));
         Poll::Ready(Ok(()))
     }
 }
@@ -259,7 +267,7 @@ macro_rules! on_stream {
                 let $stream = &mut **$stream;
                 $call
             }
-            Wire::Shaking(..) => unreachable!("hands were shaken before"),
+            Wire::Shaking(..) | Wire::Failed(_) => unreachable!("hands were shaken before"),
         }
     };
 }
@@ -286,7 +294,7 @@ impl AsyncWrite for Wire {
     fn is_write_vectored(&self) -> bool {
         match self {
             Wire::Plain(stream) => stream.is_write_vectored(),
-            Wire::Shaking(..) | Wire::Server(_) | Wire::Client(_) => true,
+            Wire::Shaking(..) | Wire::Failed(_) | Wire::Server(_) | Wire::Client(_) => true,
         }
     }
 
@@ -296,9 +304,34 @@ impl AsyncWrite for Wire {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // A connection that is closed before its handshake has no TLS session to shut down.
-        if self.is_shaking() {
+        if matches!(*self, Wire::Shaking(..) | Wire::Failed(_)) {
             return Poll::Ready(Ok(()));
         }
         on_stream!(&mut *self, stream => Pin::new(stream).poll_shutdown(cx))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_handshake_fails_every_later_use() {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let config = server_config(made.cert.pem().as_bytes(), made.signing_key.serialize_pem().as_bytes()).unwrap();
+        let listener = net::listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        drop(net::connect(&listener.local_addr().unwrap().to_string()).await.unwrap());
+        let (stream, _) = listener.accept().await.unwrap();
+
+        let mut wire = Wire::Shaking(Box::new(tokio_rustls::TlsAcceptor::from(config).accept(stream)), None);
+        for _ in 0..2 {
+            let error = poll_fn(|cx| wire.poll_shaken(cx, &OtherEnd::default())).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+        }
+        wire.shutdown().await.unwrap();
     }
 }
