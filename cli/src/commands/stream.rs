@@ -451,13 +451,15 @@ async fn exists_with(client: &Client, name: &str, shards: u32) -> Result<bool, F
     }
 }
 
-/// Waits until the stream no longer exists.
+/// Waits until the stream that is being deleted no longer exists.
 pub async fn wait_gone(client: &Client, name: &str, within: Duration) -> Result<(), Failure> {
     let deadline = tokio::time::Instant::now() + within;
     loop {
         match client.describe_stream(name).await.map_err(Failure::from) {
             Err(e) if e.exit == Exit::NotFound => return Ok(()),
             Err(e) => return Err(e),
+            // This is a new stream of that name. A mirror creates one at once.
+            Ok(found) if found.status != StreamStatus::Deleting => return Ok(()),
             Ok(_) if tokio::time::Instant::now() >= deadline => {
                 return Err(Failure::failed(format!(
                     "stream {name} is still DELETING after {}",
