@@ -1,6 +1,6 @@
 //! The HTML report: one file without scripts or external resources. `maud` escapes every text in it.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::{FAULTS, OUTAGES, Table, faults, operations, outages, summary, timeline};
 use crate::harness::checker::Verdict;
@@ -19,7 +19,7 @@ pub fn html(plan: &Plan, command: &str, history: &History, verdict: &Verdict) ->
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(include_str!("page.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("page.css"))) }
             }
             body {
                 h1 { (title) }
@@ -60,7 +60,7 @@ pub fn html(plan: &Plan, command: &str, history: &History, verdict: &Verdict) ->
 }
 
 /// The first `text_columns` hold text, the others numbers.
-fn table(table: &Table, text_columns: usize) -> Markup {
+fn table(table: &Table, text_columns: usize) -> Html {
     html! {
         table {
             tr { @for (nth, name) in table.header.iter().enumerate() { th.number[nth >= text_columns] { (name) } } }

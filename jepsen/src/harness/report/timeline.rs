@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use braid_stream::NodeId;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::harness::history::{Action, Api, History, Outcome, Time};
 use crate::harness::nemesis::Layer;
@@ -29,7 +29,7 @@ struct Canvas<'a> {
     y: f64,
 }
 
-pub(super) fn figure(history: &History) -> Markup {
+pub(super) fn figure(history: &History) -> Html {
     let mut canvas = Canvas { history, end: history.end().max(Time::from_secs(1)), y: 0.0 };
     let mut parts = vec![canvas.heading("Faults"), canvas.faults(), canvas.heading("Leaders"), canvas.leaders()];
     for &node in &history.nodes {
@@ -71,17 +71,17 @@ impl Canvas<'_> {
         self.y - height
     }
 
-    fn heading(&mut self, text: &str) -> Markup {
+    fn heading(&mut self, text: &str) -> Html {
         html! { text.heading x=(LEFT) y=(self.advance(HEADING) + HEADING - 7.0) { (text) } }
     }
 
-    fn bar(&self, from: Time, to: Time, y: f64, height: f64, fill: &str, tooltip: &str) -> Markup {
+    fn bar(&self, from: Time, to: Time, y: f64, height: f64, fill: &str, tooltip: &str) -> Html {
         let width = (self.x(to) - self.x(from)).max(2.0);
         html! { rect x=(self.x(from)) y=(y) width=(width) height=(height) fill=(fill) { title { (tooltip) } } }
     }
 
     /// One row for each layer. Neighbours' names alternate between two lines, so that they don't overlap.
-    fn faults(&mut self) -> Markup {
+    fn faults(&mut self) -> Html {
         let faults = &self.history.faults;
         let layers: BTreeSet<Layer> = faults.iter().map(|injection| injection.step.fault.layer()).collect();
         html! {
@@ -100,7 +100,7 @@ impl Canvas<'_> {
     }
 
     /// One row for each Raft group. A term lasts until the next one is seen.
-    fn leaders(&mut self) -> Markup {
+    fn leaders(&mut self) -> Html {
         let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
         self.history.leaders.iter().for_each(|term| groups.entry(term.group).or_default().push(term));
         html! {
@@ -117,7 +117,7 @@ impl Canvas<'_> {
     }
 
     /// A dot for each call, at its invocation. Calls that share a dot are drawn once, which bounds the page's size.
-    fn latency(&mut self, node: NodeId) -> Markup {
+    fn latency(&mut self, node: NodeId) -> Html {
         let bottom = self.advance(PANEL) + PANEL;
         let mut dots: [BTreeSet<(u32, u32)>; 3] = Default::default();
         for op in self.history.ops.iter().filter(|op| op.node == Some(node) && op.api != Api::Subscription) {
