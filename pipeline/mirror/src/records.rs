@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use braid_env::time::{self, Instant, wall_ms};
 use braid_stream::catalog::StreamShard;
+use braid_stream::limits::RETENTION_MS_MIN;
 use braid_stream::mirror::Skip;
 use braid_stream::mirror::calls::{Description, ShardEnd, ShardSlices, WriteCall};
 use braid_stream::{Offset, ShardState};
@@ -192,9 +193,16 @@ impl Session<'_> {
         let _reserved = self.copy.options.memory.reserve(transfer.expected_bytes).await;
         let began = Instant::now();
         let asked_ms = wall_ms();
-        let reads = self.source.slices(from.clone(), transfer.bytes_max).await?;
+        let mut reads = self.source.slices(from.clone(), transfer.bytes_max).await?;
         if reads.len() != from.len() {
             return Err(MirrorError::NotYet("the source has left out a shard"));
+        }
+        // The record after a gap shows how old the gap is. So a shard that the response had no room for stays where it is.
+        for (read, (_, next)) in reads.iter_mut().zip(&from) {
+            let is_unread = read.slices.is_empty() && read.first == read.end.trimmed && read.first < read.end.next;
+            if is_unread {
+                read.first = *next;
+            }
         }
 
         let mut slices = Vec::new();
@@ -227,7 +235,8 @@ impl Session<'_> {
             return Ok(());
         }
         // A new mirror begins with the oldest records that it can get, and retention may overtake it a few times.
-        let retention_ms = self.state().source.settings.retention_ms;
+        // The retention may have been raised since the trim, so only its minimum says how old the trimmed records were.
+        let retention_ms = self.state().source.settings.retention_ms.min(RETENTION_MS_MIN);
         let expired_ms = read.time_ms.saturating_sub(retention_ms);
         let is_trimmed = first <= end.trimmed;
         let following_ms = read.slices.first().map_or(end.last_time_ms, |slice| slice.arrival_ms);

@@ -140,7 +140,8 @@ def test_a_restored_source_stops_the_copy(tmp_path, first, second, orders, mirro
     assert sorted(stored(mirror)) == list(range(200))
 
 
-def test_a_source_that_was_trimmed_past_the_position_names_the_gap(first, second):
+@pytest.mark.parametrize("later_retention", [timedelta(hours=1), timedelta(days=7)])
+def test_a_source_that_was_trimmed_past_the_position_names_the_gap(first, second, later_retention):
     orders = first.create("orders", 1, retention=timedelta(hours=1))
     mirror = second.stream("orders")
     second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
@@ -154,6 +155,7 @@ def test_a_source_that_was_trimmed_past_the_position_names_the_gap(first, second
         site.restart_hours_later()
     wait_for("the source is trimmed", lambda: count(orders) == 0)
     write(orders, range(200, 300))
+    orders.update(retention=later_retention)
     second.run("mirror", "resume", "dr", "--no-wait")
     assert "offsets 100 to 199" in second.wait_until_stopped("mirror", "dr", "gap:")
     assert not set(stored(mirror)) - set(range(100))
@@ -161,6 +163,20 @@ def test_a_source_that_was_trimmed_past_the_position_names_the_gap(first, second
     second.run("mirror", "resolve", "dr", "--accept-gap")
     wait_for("the mirror continues", lambda: stored(mirror) == list(range(200, 300)))
     assert contents(mirror) == contents(orders)
+
+
+def test_a_new_mirror_begins_after_the_records_that_have_expired(first, second):
+    orders = first.create("orders", 4, retention=timedelta(hours=1))
+    write(orders, range(100))
+    for site in (first, second):
+        site.restart_hours_later()
+    wait_for("the source is trimmed", lambda: count(orders) == 0)
+    with orders.producer() as producer:
+        for number in range(40):
+            producer.put(str(number), bytes(200_000))
+    second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+    write(orders, range(100))
+    wait_until_mirrored(orders, second.stream("orders"))
 
 
 def test_loops_and_namesakes_are_refused(first, second, orders, mirror):

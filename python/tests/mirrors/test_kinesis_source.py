@@ -153,6 +153,11 @@ def test_an_iterator_that_retention_overtakes_stops_the_source(second, kinesis):
         proxy.hidden = range(150)
         put(kinesis.client, range(100, 200))
         second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
+
+        second.run("source", "pause", "aws")
+        kinesis.client.increase_stream_retention_period(StreamName="orders", RetentionPeriodHours=168)
+        second.run("source", "resume", "aws", "--no-wait")
+        second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
     assert sorted(stored(orders)) == list(range(100))
 
 

@@ -50,9 +50,18 @@ fn stored_progress_keeps_its_bytes() {
 
     let shard = KinesisShard { sequence: vec![0x42], number: 2, is_stored: true, complete_s: 4, is_finished: true };
     let shards = [(9, shard)].into();
-    let kinesis =
-        KinesisProgress { created_s: 1, shards, stored_ms: 3, resolved_version: 4, records: 5, accepted_s: 6 };
+    let kinesis = KinesisProgress {
+        created_s: 1,
+        shards,
+        stored_ms: 3,
+        resolved_version: 4,
+        records: 5,
+        accepted_s: 6,
+        expired_s: 7,
+        retention_s: 8,
+    };
     let golden =
-        b"\x08\x01\x12\x0f\x08\x09\x12\x0b\n\x01\x42\x10\x02\x18\x01\x20\x04\x28\x01\x18\x03\x20\x04\x28\x05\x30\x06";
+        b"\x08\x01\x12\x0f\x08\x09\x12\x0b\n\x01\x42\x10\x02\x18\x01\x20\x04\x28\x01\x18\x03\x20\x04\x28\x05\x30\x06\
+        \x38\x07\x40\x08";
     assert_eq!(kinesis.encode_to_vec(), golden);
 }

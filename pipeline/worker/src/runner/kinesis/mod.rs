@@ -48,7 +48,6 @@ struct Session<'a> {
     progress: Mutex<KinesisProgress>,
     /// The version of the shared state, and what was last stored. Shards that begin together share one store.
     stored: tokio::sync::Mutex<(u64, KinesisProgress)>,
-    retention_s: Mutex<u64>,
 }
 
 pub(super) async fn run(candidate: Candidate) {
@@ -102,25 +101,26 @@ impl<'a> Session<'a> {
         let mut progress = stored.clone();
         let summary = source.api.summary().await?;
         let created_s = summary.stream_creation_timestamp as u64;
-        let retention_s = summary.retention_s();
+        position::note_retention(&mut progress, summary.retention_s(), wall_ms() / 1_000);
 
         let accepted_version = source.spec.resolutions.unwrap_or_default().accept_loss_version;
         let is_resolved = accepted_version > progress.resolved_version;
         if is_resolved {
             progress.resolved_version = accepted_version;
-            progress.accepted_s = wall_ms() / 1_000;
+            progress.accepted_s = progress.expired_s;
         }
         if progress.stored_ms > 0 && !is_resolved {
             let own_retention = candidate.client.stream(&source.spec.stream).describe().await?.retention;
             let remembered_ms = PRODUCER_MS.max(own_retention.as_millis() as u64);
-            check_continuity(&progress, created_s, remembered_ms.min(retention_s * 1_000), candidate)?;
+            let retained_ms = wall_ms().saturating_sub(progress.expired_s * 1_000);
+            check_continuity(&progress, created_s, remembered_ms.min(retained_ms), candidate)?;
         }
         if progress.created_s != created_s {
             progress.shards.clear();
             progress.created_s = created_s;
         }
         let stored = tokio::sync::Mutex::new((version, stored));
-        let session = Session { source, progress: Mutex::new(progress), stored, retention_s: Mutex::new(retention_s) };
+        let session = Session { source, progress: Mutex::new(progress), stored };
         session.store().await?;
         Ok(session)
     }
@@ -130,11 +130,7 @@ impl<'a> Session<'a> {
     }
 
     fn horizon(&self) -> Horizon {
-        let retention_s = *self.retention_s.lock().expect("no panic while locked");
-        Horizon {
-            expired_s: (wall_ms() / 1_000).saturating_sub(retention_s),
-            accepted_s: self.progress().accepted_s.saturating_sub(retention_s),
-        }
+        Horizon::new(&self.progress(), wall_ms() / 1_000)
     }
 
     async fn copy_shards(&self) -> Result<(), Stall> {
@@ -169,14 +165,14 @@ impl<'a> Session<'a> {
         let api = &self.source.api;
         let shards = api.shards().await?;
         let summary = api.summary().await?;
-        *self.retention_s.lock().expect("no panic while locked") = summary.retention_s();
         let mut listed = BTreeMap::new();
         for shard in shards {
             listed.insert(shard_number(&shard.shard_id)?, shard);
         }
 
-        let accepted_s = self.horizon().accepted_s;
         let mut progress = self.progress();
+        position::note_retention(&mut progress, summary.retention_s(), wall_ms() / 1_000);
+        let accepted_s = progress.accepted_s;
         check_continuity(&progress, summary.stream_creation_timestamp as u64, u64::MAX, self.source.candidate)?;
         let mut unlisted = progress.shards.iter().filter(|(id, _)| !listed.contains_key(id));
         if let Some((id, _)) = unlisted.find(|(_, position)| !position.is_finished && position.complete_s > accepted_s)

@@ -6,7 +6,7 @@
 //! Invariant: a new iterator begins at the anchor. If Kinesis no longer has that record, the numbers hold only if it has all later
 //! ones. That is certain if the shard was complete at a time within its retention.
 
-use braid_pipeline::KinesisShard;
+use braid_pipeline::{KinesisProgress, KinesisShard};
 
 /// After an accepted loss, numbers continue beyond all that an earlier run may have stored.
 const NUMBERS_SKIPPED: u64 = 1 << 40;
@@ -21,6 +21,22 @@ pub struct Horizon {
     pub expired_s: u64,
     /// The operator accepts the loss of those that arrived before this one.
     pub accepted_s: u64,
+}
+
+impl Horizon {
+    pub fn new(progress: &KinesisProgress, now_s: u64) -> Horizon {
+        let expired_s = progress.expired_s.max(now_s.saturating_sub(progress.retention_s));
+        Horizon { expired_s, accepted_s: progress.accepted_s }
+    }
+}
+
+/// A longer retention brings no record back, and the former one may have held until now.
+pub fn note_retention(progress: &mut KinesisProgress, retention_s: u64, now_s: u64) {
+    if progress.retention_s > 0 {
+        progress.expired_s = Horizon::new(progress, now_s).expired_s;
+    }
+    progress.retention_s = retention_s;
+    progress.expired_s = Horizon::new(progress, now_s).expired_s;
 }
 
 /// Kinesis may have removed records that were not copied.
@@ -72,8 +88,8 @@ pub fn unpack(packed: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use braid_pipeline::Message;
     use braid_pipeline::limits::KINESIS_SHARDS_MAX;
-    use braid_pipeline::{KinesisProgress, Message};
     use braid_stream::limits::RESOURCE_STATE_BYTES_MAX;
 
     use super::*;
@@ -102,6 +118,15 @@ mod tests {
         assert_eq!(start(&position(false, 100), Some(&[0x43]), HORIZON), Err(Gap));
         let accepted = Horizon { accepted_s: 99, ..HORIZON };
         assert_eq!(start(&position(true, 99), None, accepted), Ok(Start::At(7 + NUMBERS_SKIPPED)));
+    }
+
+    #[test]
+    fn a_raised_retention_does_not_move_the_horizon_back() {
+        let mut progress = KinesisProgress::default();
+        note_retention(&mut progress, 100, 1_000);
+        assert_eq!(Horizon::new(&progress, 1_010).expired_s, 910);
+        note_retention(&mut progress, 700, 1_200);
+        assert_eq!([1_200, 1_900].map(|now_s| Horizon::new(&progress, now_s).expired_s), [1_100, 1_200]);
     }
 
     #[test]
