@@ -134,6 +134,11 @@ impl Session<'_> {
             let (mut places, is_ahead) = mirrored.clamp_group(group);
             ahead.extend(is_ahead.then(|| format!("consumer group {}", group.name)));
             let known = known.iter().find(|known| known.name == group.name);
+            // A namesake of a deleted group has not reached all of that one's shards.
+            let reached = known.iter().flat_map(|known| known.places.keys());
+            for &shard in reached.filter(|shard| mirrored.shards.contains_key(shard)) {
+                places.entry(shard).or_insert(Place::Start);
+            }
             places.retain(|shard, place| known.is_none_or(|known| known.places.get(shard) != Some(place)));
             if !places.is_empty() || known.is_none_or(|known| known.start != group.start) {
                 writes.push(self.target.write(WriteCall::ConsumerGroup(GroupPlaces { places, ..group.clone() })));

@@ -62,6 +62,11 @@ def test_a_mirror_takes_no_writes_and_no_changes(second, orders, mirror):
     assert contents(mirror) == contents(orders)
 
 
+def committed(stream):
+    groups = stream.groups()
+    return "billing" in groups and {shard: state.committed for shard, state in groups["billing"].shards.items()}
+
+
 def test_settings_schemas_and_groups_follow(first, second, orders, mirror):
     write(orders, range(1_000))
     with orders.group("billing", max_batch_records=100) as group:
@@ -70,15 +75,32 @@ def test_settings_schemas_and_groups_follow(first, second, orders, mirror):
     orders.update(retention=timedelta(days=3))
     first.run("schema", "set", "orders", "n bigint", "--force")
 
-    def committed(stream):
-        groups = stream.groups()
-        return "billing" in groups and {shard: state.committed for shard, state in groups["billing"].shards.items()}
-
     wait_until_mirrored(orders, mirror)
     wait_for("the group has followed", lambda: committed(mirror) == committed(orders))
     wait_for("the retention has followed", lambda: mirror.describe().retention == timedelta(days=3))
     wait_for("the schema has followed", lambda: second.attempt("schema", "show", "orders").returncode == 0)
     assert second.json("schema", "show", "orders")["columns"] == first.json("schema", "show", "orders")["columns"]
+
+
+def test_a_recreated_group_inherits_no_position(first, second):
+    orders, mirror = first.create("orders", 1), second.stream("orders")
+    second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+    write(orders, range(1_000))
+    orders.split(open_shards(orders)[0])
+    write(orders, range(1_000, 2_000))
+    with orders.group("billing") as group:
+        take(group, 2_000)
+        group.commit()
+    wait_until_mirrored(orders, mirror)
+    wait_for("the group has followed", lambda: committed(mirror) == committed(orders))
+
+    orders.delete_group("billing")
+    with orders.group("billing", max_batch_records=100) as group:
+        before = take(group, 100)
+        group.commit()
+    second.run("mirror", "promote", "dr")
+    with mirror.group("billing") as group:
+        assert_once_and_in_order(before + take(group, 2_000 - len(before)), range(2_000))
 
 
 def test_a_pattern_finds_new_streams_and_a_prefix_renames_them(first, second, link):
