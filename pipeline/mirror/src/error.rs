@@ -62,6 +62,11 @@ pub enum MirrorError {
     PromotionExpired,
     #[error("the checkpoints of KCL application {0} belong to another stream")]
     ForeignCheckpoints(String),
+    #[error(
+        "the lease table {0} here has checkpoints that are not known to be this stream's. If no application here needs them, \
+         delete that table with DynamoDB's DeleteTable. Otherwise run the mirror without --kcl {0}"
+    )]
+    TableInUse(String),
 }
 
 impl MirrorError {

@@ -47,6 +47,23 @@ pub fn clamp(leases: &Leases, source: &Shards, mirrored: &MirroredShards<'_>) ->
     Some((wanted, is_ahead))
 }
 
+/// Whether the `known` leases at the mirror are about its stream, or have no checkpoint to lose. After a forced promotion or a long
+/// pause, some of them may name shards that the source does not list.
+pub fn may_replace(known: &Leases, at_source: &Leases, source: &Shards) -> bool {
+    let mut has_own = false;
+    let mut has_unlisted = false;
+    for (index, lease) in known {
+        let Ok(number) = SequenceNumber::parse(&lease.checkpoint) else { continue };
+        match source.get(index) {
+            Some(shard) if shard.created_s != number.created_s => return false,
+            Some(_) => has_own = true,
+            None if at_source.get(index) == Some(lease) => has_own = true,
+            None => has_unlisted = true,
+        }
+    }
+    has_own || !has_unlisted
+}
+
 /// The shards with a descendant that has a lease.
 fn ancestors(leases: &Leases, source: &Shards) -> BTreeSet<u32> {
     let parents = |index: &u32| source.get(index).into_iter().flat_map(lineage::parents);
@@ -74,7 +91,7 @@ mod tests {
     use crate::lineage::tests::{family, mirrored};
     use crate::positions::tests::{ends, number};
 
-    fn clamped(open: &[u32], checkpoints: &[(u32, String)]) -> Option<(Vec<(u32, String)>, bool)> {
+    fn leases(checkpoints: &[(u32, String)]) -> Leases {
         let lease = |checkpoint: &String| KclLease {
             checkpoint: checkpoint.clone(),
             sub_sequence: 3,
@@ -82,7 +99,11 @@ mod tests {
             children: BTreeSet::new(),
             range: None,
         };
-        let leases = checkpoints.iter().map(|(shard, checkpoint)| (*shard, lease(checkpoint))).collect();
+        checkpoints.iter().map(|(shard, checkpoint)| (*shard, lease(checkpoint))).collect()
+    }
+
+    fn clamped(open: &[u32], checkpoints: &[(u32, String)]) -> Option<(Vec<(u32, String)>, bool)> {
+        let leases = leases(checkpoints);
         let shards = mirrored(open);
         let (wanted, is_ahead) = clamp(&leases, &family(), &MirroredShards { shards: &shards, ends: &ends(&shards) })?;
         Some((wanted.into_iter().map(|(shard, lease)| (shard, lease.checkpoint)).collect(), is_ahead))
@@ -113,5 +134,18 @@ mod tests {
     fn the_checkpoint_of_another_stream_is_refused() {
         let foreign = SequenceNumber { created_s: 77, ..number(0, 1) };
         assert_eq!(clamped(&[0], &[(0, foreign.to_string())]), None);
+    }
+
+    #[test]
+    fn a_table_at_the_mirror_is_replaced_only_if_it_is_about_the_stream() {
+        let foreign = (0, SequenceNumber { created_s: 77, ..number(0, 1) }.to_string());
+        let unlisted = (90, SequenceNumber { shard_index: 90, ..number(0, 1) }.to_string());
+        let may = |known: &[(u32, String)]| may_replace(&leases(known), &Leases::new(), &family());
+        assert!(may(&[]) && may(&[(0, TRIM_HORIZON.to_owned())]));
+        assert!(may(&[at(1, 4), unlisted.clone()]));
+        assert!(!may(&[at(1, 4), foreign]));
+        let only_unlisted = leases(&[unlisted]);
+        assert!(!may_replace(&only_unlisted, &Leases::new(), &family()));
+        assert!(may_replace(&only_unlisted, &only_unlisted, &family()));
     }
 }

@@ -108,7 +108,11 @@ impl Session<'_> {
             for (application, leases) in applications.iter().zip(&leases) {
                 let foreign = || MirrorError::ForeignCheckpoints(application.clone());
                 let (wanted, is_ahead) = kcl::clamp(leases, &source.shards, &mirrored).ok_or_else(foreign)?;
-                let changes = kcl::changes(&self.target.kcl_leases(application).await?, wanted);
+                let known = self.target.kcl_leases(application).await?;
+                if !kcl::may_replace(&known, leases, &source.shards) {
+                    return Err(MirrorError::TableInUse(application.clone()));
+                }
+                let changes = kcl::changes(&known, wanted);
                 if !leases.is_empty() && !changes.is_empty() {
                     self.target
                         .write(WriteCall::KclLeases { application: application.clone(), leases: changes })

@@ -1,8 +1,10 @@
 """A mirror follows its source, and says when it can't."""
 
 import json
+import time
 from datetime import datetime, timedelta, timezone
 
+import boto3
 import braid
 import pytest
 from cluster import wait_for
@@ -101,6 +103,36 @@ def test_a_recreated_group_inherits_no_position(first, second):
     second.run("mirror", "promote", "dr")
     with mirror.group("billing") as group:
         assert_once_and_in_order(before + take(group, 2_000 - len(before)), range(2_000))
+
+
+def checkpoint_at_the_end(site, stream):
+    """Writes the leases of the KCL application `billing`. Returns a function that reads them."""
+    keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
+    tables = boto3.client("dynamodb", "us-east-1", endpoint_url=f"http://{site.endpoints[0]}", **keys)
+    tables.create_table(
+        TableName="billing",
+        KeySchema=[{"AttributeName": "leaseKey", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "leaseKey", "AttributeType": "S"}],
+        BillingMode="PAY_PER_REQUEST",
+    )
+    for shard, number in {row["shard_id"]: row["sequence_number"] for row in contents(stream)}.items():
+        tables.put_item(TableName="billing", Item={"leaseKey": {"S": shard}, "checkpoint": {"S": str(number)}})
+    return lambda: tables.scan(TableName="billing")["Items"]
+
+
+def test_the_leases_of_a_local_application_with_the_same_name_are_kept(first, second, orders):
+    created_s = int(time.time())
+    wait_for("sequence numbers get another creation second", lambda: time.time() >= created_s + 2)
+    own = second.create("orders")
+    for stream in (orders, own):
+        write(stream, range(100))
+    checkpoint_at_the_end(first, orders)
+    own_leases = checkpoint_at_the_end(second, own)
+    before = own_leases()
+    source = ("--from", first.endpoints[0], "--stream", "orders")
+    second.run("mirror", "create", "dr", *source, "--prefix", "eu-", "--kcl", "billing")
+    second.wait_until_stopped("mirror", "dr", "the lease table billing here has checkpoints")
+    assert own_leases() == before
 
 
 def test_a_pattern_finds_new_streams_and_a_prefix_renames_them(first, second, link):
