@@ -14,6 +14,7 @@
 mod error;
 mod kcl;
 mod lineage;
+mod memory;
 mod positions;
 mod records;
 mod session;
@@ -29,7 +30,7 @@ use braid_env::time::{self, Instant};
 use braid_stream::catalog::Mirror;
 
 pub use error::{MirrorError, Side};
-pub use records::TransferMemory;
+pub use memory::{MemoryShare, TransferMemory};
 use session::Session;
 pub use site::Site;
 pub use switch::{fence, promote_by_force};
@@ -59,7 +60,7 @@ pub struct Options {
     pub fence_until_ms: u64,
     /// The id of the mirror's cluster. No mirror is created of a stream in it, or of such a stream's mirror.
     pub own_cluster: Option<String>,
-    pub memory: Arc<TransferMemory>,
+    pub memory: Arc<MemoryShare>,
 }
 
 #[derive(Clone, Default, Debug)]

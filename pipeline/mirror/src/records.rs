@@ -16,7 +16,6 @@ use braid_stream::mirror::calls::{Description, ShardEnd, ShardSlices, WriteCall}
 use braid_stream::{Offset, ShardState};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Semaphore;
 
 use crate::session::Session;
 use crate::window::Window;
@@ -27,15 +26,6 @@ const POLL_BYTES: u64 = 512 << 10;
 
 /// The pause after a poll that has found records. It doubles after each empty one, up to the second value.
 const POLL_PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
-
-/// A transfer holds its records as a response, as slices, and as a request.
-const COPIES: u64 = 3;
-
-/// The memory that the transfers of all streams share.
-pub struct TransferMemory {
-    kibibytes: Semaphore,
-    bytes: u64,
-}
 
 /// How far one of the mirror's open shards is.
 #[derive(Copy, Clone, Debug)]
@@ -67,19 +57,6 @@ struct Transferred {
     took: Duration,
     /// The response had about as much as the request allowed.
     is_full: bool,
-}
-
-impl TransferMemory {
-    pub fn new(bytes: u64) -> TransferMemory {
-        let bytes = bytes.clamp(COPIES * POLL_BYTES, 1 << 40);
-        TransferMemory { kibibytes: Semaphore::new((bytes >> 10) as usize), bytes }
-    }
-
-    /// Waits for room for a response with this many bytes. One that can never have it waits for all memory.
-    pub async fn reserve(&self, bytes: u64) -> impl Drop + use<'_> {
-        let kibibytes = self.bytes.min(COPIES * bytes) >> 10;
-        self.kibibytes.acquire_many(kibibytes as u32).await.expect("it is never closed")
-    }
 }
 
 impl Transfer {

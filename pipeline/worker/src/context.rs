@@ -28,7 +28,7 @@ pub struct Worker {
     pub peers: Peers,
     pub pools: Pools,
     /// For mirrors, and for sources that read Kinesis.
-    pub transfers: Arc<TransferMemory>,
+    pub transfers: TransferMemory,
     capacity: Capacity,
     window_bytes: AtomicU64,
 }
@@ -48,7 +48,7 @@ impl Worker {
             functions,
             peers: Peers::default(),
             pools: Pools::default(),
-            transfers: Arc::new(TransferMemory::new(config.memory_bytes / 2)),
+            transfers: TransferMemory::new(config.memory_bytes / 2),
             capacity,
             window_bytes: 0.into(),
             config,

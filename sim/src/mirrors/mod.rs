@@ -236,7 +236,7 @@ impl Sites {
             promoted_term,
             fence_until_ms: u64::MAX,
             own_cluster: None,
-            memory: Arc::new(TransferMemory::new(16 << 20)),
+            memory: Arc::new(TransferMemory::new(16 << 20).share()),
         };
         loop {
             let [source, target] = [from, from.other()].map(|role| Site::new(sites.of(role), STREAM));

@@ -134,7 +134,7 @@ async fn copy(scratch: &Client, args: &Args, client: &Client, new_name: &str) ->
         promoted_term: None,
         fence_until_ms: u64::MAX,
         own_cluster: None,
-        memory: Arc::new(TransferMemory::new(MEMORY_BYTES)),
+        memory: Arc::new(TransferMemory::new(MEMORY_BYTES).share()),
     };
     let created = StreamCopy::new(source.clone(), target.clone(), options.clone()).create().await;
     let promoted_term = Some(created.map_err(failure)?.term);

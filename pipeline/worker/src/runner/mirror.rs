@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use braid_client::{Client, ShardLease};
 use braid_env::time::{unix_ms, wall_ms};
-use braid_mirror::{Options, Side, Site, Status, StreamCopy};
+use braid_mirror::{MemoryShare, Options, Side, Site, Status, StreamCopy};
 use braid_pipeline::limits::MIRROR_STREAMS_MAX;
 use braid_pipeline::{Counts, Message, Mirror, MirrorProgress, Progress};
 use metrics::{Gauge, gauge};
@@ -35,6 +35,7 @@ struct MirrorRunner<'a> {
     candidate: &'a Candidate,
     spec: Mirror,
     source: Remote,
+    memory: Arc<MemoryShare>,
 }
 
 #[derive(Default)]
@@ -72,7 +73,8 @@ impl<'a> MirrorRunner<'a> {
     fn new(candidate: &'a Candidate) -> Result<MirrorRunner<'a>, Stall> {
         let spec: Mirror = decode(&candidate.resource.spec)?;
         let source = Remote::new(&candidate.context, spec.source.as_ref().expect("the spec is checked"))?;
-        Ok(MirrorRunner { candidate, spec, source })
+        let memory = Arc::new(candidate.context.worker.transfers.share());
+        Ok(MirrorRunner { candidate, spec, source, memory })
     }
 
     /// "Running" promises that the source responds, and that each stream can be copied.
@@ -187,7 +189,7 @@ impl<'a> MirrorRunner<'a> {
             promoted_term: self.spec.promotion.as_ref().map(|promotion| promotion.terms[&local]),
             fence_until_ms: self.spec.promotion.as_ref().map_or(0, |promotion| promotion.fence_until_ms),
             own_cluster: self.own_cluster().await?,
-            memory: self.candidate.context.worker.transfers.clone(),
+            memory: self.memory.clone(),
         };
         Ok(StreamCopy::new(Site::new(source, stream), self.own_site(&local), options))
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use braid_client::ShardLease;
 use braid_env::time::{unix_ms, wall_ms};
+use braid_mirror::MemoryShare;
 use braid_pipeline::{KINESIS_GAP, KinesisProgress, KinesisStream, Message, Progress, Source};
 use braid_stream::limits::PRODUCER_MS;
 use futures_util::StreamExt;
@@ -40,6 +41,7 @@ struct KinesisSource<'a> {
     candidate: &'a Candidate,
     spec: Source,
     api: Api,
+    memory: MemoryShare,
 }
 
 /// From the stored positions to the first failure.
@@ -66,7 +68,7 @@ impl<'a> KinesisSource<'a> {
         if is_namesake && unix_ms(own.created) == (created_s * 1e3).round() as u64 {
             return Err(Stall("it is a loop: the endpoint shows the stream that this source writes".into()));
         }
-        Ok(KinesisSource { candidate, spec, api })
+        Ok(KinesisSource { candidate, spec, api, memory: candidate.context.worker.transfers.share() })
     }
 }
 
