@@ -3,7 +3,7 @@
 //! Invariant: the client reaches only the spec's endpoints, and the operator allows each of them. Otherwise the other cluster could
 //! name any address as a leader's.
 
-use braid_client::{AccessKey, Client, ClientOptions, ClientTls};
+use braid_client::{AccessKey, Client, ClientOptions, ClientTls, PutRecord};
 use braid_pipeline::{RemoteCluster, secret};
 use tokio::sync::OnceCell;
 
@@ -49,4 +49,9 @@ impl Remote {
 pub fn access_key(context: &Context) -> Option<(&str, &str)> {
     let secret = |name| context.secrets.get(name).map(String::as_str);
     secret(secret::REMOTE_ACCESS_KEY_ID).zip(secret(secret::REMOTE_SECRET_ACCESS_KEY))
+}
+
+/// What counts towards a stream's limits.
+pub fn record_size(record: &PutRecord) -> u64 {
+    (record.partition_key().len() + record.data().len() + record.metadata().as_bytes().len()) as u64
 }

@@ -171,3 +171,12 @@ def test_an_overtaken_iterator_that_finds_no_more_records_stops_the_source_too(s
         put(kinesis.client, range(100, 200))
         proxy.behind_s = 0
         second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
+
+
+def test_the_largest_record_names_the_limit_to_raise(second, kinesis):
+    orders = second.create("orders")
+    kinesis.client.put_record(StreamName="orders", PartitionKey="k", Data=bytes((1 << 20) - 1))
+    second.run(*create_source(second, kinesis.port))
+    second.wait_until_stopped("source", "aws", "braid stream update orders --max-record-bytes")
+    second.run("stream", "update", "orders", "--max-record-bytes", "2MiB")
+    wait_for("the record is copied", lambda: count(orders) == 1)

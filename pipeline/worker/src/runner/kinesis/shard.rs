@@ -6,11 +6,13 @@ use braid_client::{Metadata, Producer, ProducerOptions, PutRecord};
 use braid_env::time::wall_ms;
 use braid_pipeline::{Counts, KINESIS_GAP, KinesisShard};
 use braid_stream::HashKey;
+use braid_stream::limits::RECORD_BYTES_CEILING;
 use tokio::time::{Instant, sleep_until};
 
 use super::api::{Page, Record, Shard};
 use super::position::{self, Gap, Start};
 use super::{Session, accept_loss_hint};
+use crate::remote::record_size;
 use crate::stall::Stall;
 
 /// Kinesis allows five reads of a shard per second, which its other consumers share.
@@ -28,6 +30,7 @@ struct ShardCopy<'a> {
     id: u64,
     shard: &'a Shard,
     producer: Producer,
+    record_bytes_max: u64,
     /// The number of the iterator's next record. `None` until a new iterator has shown where it begins.
     next_number: Option<u64>,
 }
@@ -37,8 +40,10 @@ pub async fn copy(session: &Session<'_>, id: u64, shard: &Shard) -> Result<(), S
     let candidate = session.source.candidate;
     let name = format!("kinesis.{}.{}.{id}", candidate.resource.uid, session.progress().created_s);
     let options = ProducerOptions::default().exactly_once(name);
-    let producer = candidate.client.stream(&candidate.resource.source).producer(options).await?;
-    ShardCopy { session, id, shard, producer, next_number: None }.run().await
+    let stream = candidate.client.stream(&candidate.resource.source);
+    let record_bytes_max = stream.describe().await?.limits.record_bytes_max;
+    let producer = stream.producer(options).await?;
+    ShardCopy { session, id, shard, producer, record_bytes_max, next_number: None }.run().await
 }
 
 impl ShardCopy<'_> {
@@ -113,6 +118,7 @@ impl ShardCopy<'_> {
             let mut puts =
                 Vec::from_iter(records.iter().zip(first_number..).map(|(record, number)| self.to_put(record, number)));
             puts.retain(|put| !self.producer.has_stored(put));
+            self.check_sizes(&puts)?;
             self.producer.put_all(puts).await.map_err(braid_client::Error::from)?;
 
             let count = records.len() as u64;
@@ -165,6 +171,16 @@ impl ShardCopy<'_> {
         Ok(0)
     }
 
+    fn check_sizes(&self, puts: &[PutRecord]) -> Result<(), Stall> {
+        let limit = self.record_bytes_max;
+        let Some(size) = puts.iter().map(record_size).find(|size| *size > limit) else { return Ok(()) };
+        Err(Stall(format!(
+            "a record has {size} bytes with its arrival time, and the stream takes {limit}. Raise that: \
+             braid stream update {} --max-record-bytes SIZE",
+            self.session.source.spec.stream
+        )))
+    }
+
     fn to_put(&self, record: &Record, number: u64) -> PutRecord {
         let key = record.partition_key.as_ref().unwrap_or(&record.sequence_number);
         // Kinesis does not return an explicit hash key. Records that must have had one go to their shard's first key.
@@ -175,9 +191,12 @@ impl ShardCopy<'_> {
         let arrival_ms = (record.approximate_arrival_timestamp * 1e3).round() as u64;
         let metadata = Metadata::builder().producer_time_ms(arrival_ms);
         let metadata = if record.partition_key.is_none() { metadata.no_key() } else { metadata };
-        match metadata.build() {
-            Ok(metadata) => put.with_metadata(metadata),
-            Err(_) => put,
+        // The largest records of Kinesis fit into a stream only without their time.
+        let has_room =
+            |metadata: &Metadata| record_size(&put) + metadata.as_bytes().len() as u64 <= RECORD_BYTES_CEILING;
+        match metadata.build().ok().filter(has_room) {
+            Some(metadata) => put.with_metadata(metadata),
+            None => put,
         }
     }
 

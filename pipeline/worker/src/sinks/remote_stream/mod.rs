@@ -22,7 +22,7 @@ use braid_stream::limits::PRODUCER_MS;
 use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
-use crate::remote::Remote;
+use crate::remote::{Remote, record_size};
 use crate::stall::Stall;
 use bandwidth::Bandwidth;
 use record::Labels;
@@ -132,7 +132,7 @@ impl StreamSink {
     /// The limit may change between two attempts at a batch. A row that only the first one had set aside would then look stored.
     fn check_sizes(&self, writer: &Writer, records: &[PutRecord]) -> Result<(), Stall> {
         let limit = writer.stream.limits.record_bytes_max;
-        let Some(size) = records.iter().map(record::size).find(|size| *size > limit) else { return Ok(()) };
+        let Some(size) = records.iter().map(record_size).find(|size| *size > limit) else { return Ok(()) };
         Err(Stall(format!(
             "a record has {size} bytes with its headers, and the other cluster's stream takes {limit}. Raise that there: \
              braid stream update {} --max-record-bytes SIZE",
@@ -149,7 +149,7 @@ impl StreamSink {
                 && chunk.len() < CHUNK_RECORDS_MAX
                 && let Some(record) = records.next()
             {
-                bytes += record::size(&record);
+                bytes += record_size(&record);
                 chunk.push(record);
             }
             self.bandwidth.take(bytes).await;

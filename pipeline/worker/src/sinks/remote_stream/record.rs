@@ -5,6 +5,7 @@ use braid_runner::batch::{Rejection, Row};
 use braid_stream::limits::RECORD_BYTES_CEILING;
 
 use super::STEP;
+use crate::remote::record_size;
 
 /// Names the site at which a record was first written. A later delivery keeps it.
 const ORIGIN: &str = "braid-origin";
@@ -28,9 +29,10 @@ pub fn convert(rows: &[Row], labels: &Labels) -> (Vec<PutRecord>, Vec<Rejection>
     for siblings in rows.chunk_by(|a, b| a.offset == b.offset) {
         for (row, nth) in siblings.iter().zip(0..) {
             match to_record(row, nth, labels) {
-                Ok(record) if size(&record) <= RECORD_BYTES_CEILING => records.push(record),
+                Ok(record) if record_size(&record) <= RECORD_BYTES_CEILING => records.push(record),
                 Ok(record) => {
-                    let why = format!("it has {} bytes; no stream takes over {RECORD_BYTES_CEILING}", size(&record));
+                    let why =
+                        format!("it has {} bytes; no stream takes over {RECORD_BYTES_CEILING}", record_size(&record));
                     rejected.push(row.reject(STEP, "RecordTooLarge", why));
                 }
                 Err((code, why)) => rejected.push(row.reject(STEP, code, why)),
@@ -38,11 +40,6 @@ pub fn convert(rows: &[Row], labels: &Labels) -> (Vec<PutRecord>, Vec<Rejection>
         }
     }
     (records, rejected)
-}
-
-/// What counts towards a stream's limits.
-pub fn size(record: &PutRecord) -> u64 {
-    (record.partition_key().len() + record.data().len() + record.metadata().as_bytes().len()) as u64
 }
 
 /// The error has a code and a message.
