@@ -139,6 +139,14 @@ def test_a_loop_of_deliveries_ends_in_the_error_stream(first, second, link):
     assert (count(here), count(there)) == (20, 10)
 
 
+def test_a_delivery_to_its_own_stream_is_refused(second):
+    orders = second.create("orders")
+    write(orders, range(10))
+    with Link(second) as back:
+        assert "it is a loop" in second.run(*forward(back, target="orders"))
+    assert count(orders) == 10
+
+
 def test_an_edge_needs_only_the_right_to_write(tmp_path, second):
     with Site(tmp_path / "centre", secured=True) as centre, Link(centre) as link:
         gathered = centre.create("all")

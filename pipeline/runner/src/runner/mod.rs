@@ -64,9 +64,6 @@ pub struct Assigned<W> {
     pub stop: watch::Receiver<bool>,
 }
 
-/// Turns a resource's spec into its steps.
-pub type Open<W> = fn(&Context<W>, &Resource, Arc<dyn Leases>) -> Result<Pipeline, Stall>;
-
 /// Work that each worker does for a resource beside its shards, such as the maintenance of a table.
 #[async_trait]
 pub trait Companion: Send + Sync {
@@ -146,8 +143,11 @@ impl RunnerHandle {
     }
 }
 
-/// Runs a delivery, a channel or a trigger until it is stopped.
-pub async fn run<W>(assigned: Assigned<W>, open: Open<W>) {
+/// Runs a delivery, a channel or a trigger until it is stopped. `open` does no network I/O.
+pub async fn run<W>(
+    assigned: Assigned<W>,
+    open: impl Fn(&Context<W>, &Resource, Arc<dyn Leases>) -> Result<Pipeline, Stall>,
+) {
     let Assigned { client, member, context, resource, memory, health, stop } = assigned;
     let leases = Arc::new(ClusterLeases { client: client.clone(), member: member.clone(), resource: resource.clone() });
     // A worker that lacks a function or may not reach the destination stays here, so the others get all shards.

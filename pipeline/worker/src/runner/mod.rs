@@ -34,7 +34,13 @@ pub fn run(assigned: Assigned<Worker>) -> BoxFuture<'static, ()> {
             kinesis::run(candidate(assigned)).boxed()
         }
         Source::KIND => source::run(candidate(assigned)).boxed(),
-        _ => braid_runner::runner::run(assigned, pipeline::open).boxed(),
+        _ => {
+            let client = assigned.client.clone();
+            braid_runner::runner::run(assigned, move |context, resource, leases| {
+                pipeline::open(context, &client, resource, leases)
+            })
+            .boxed()
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use braid_client::Resource;
+use braid_client::{Client, Resource};
 use braid_pipeline::{Delivery, Destination, Postgres, Spec, Trigger, limits};
 pub use braid_runner::runner::pipeline::decode;
 use braid_runner::runner::pipeline::{DataOutput, Input, Pipeline};
@@ -29,15 +29,26 @@ impl Companion for GapReload {
     }
 }
 
-pub fn open(context: &Context, resource: &Resource, leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
+pub fn open(
+    context: &Context,
+    client: &Client,
+    resource: &Resource,
+    leases: Arc<dyn Leases>,
+) -> Result<Pipeline, Stall> {
     match resource.kind.as_str() {
-        Delivery::KIND | "channel" => delivery(context, &decode(&resource.spec)?, leases),
+        Delivery::KIND | "channel" => delivery(context, client, &resource.source, &decode(&resource.spec)?, leases),
         Trigger::KIND => trigger(context, &decode(&resource.spec)?),
         kind => Err(Stall(format!("this worker is too old to run a {kind}"))),
     }
 }
 
-fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
+fn delivery(
+    context: &Context,
+    client: &Client,
+    source: &str,
+    spec: &Delivery,
+    leases: Arc<dyn Leases>,
+) -> Result<Pipeline, Stall> {
     let data = match spec.destination.as_ref().expect("the spec is checked") {
         #[cfg(feature = "iceberg")]
         Destination::Files(_) if spec.copy.is_some() => super::iceberg_copy::open(context, spec, leases)?,
@@ -49,7 +60,7 @@ fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Resu
         ),
         Destination::Http(http) => DataOutput::new(sinks::http::open(context, http)?, "http-endpoint-failed"),
         Destination::RemoteStream(stream) => {
-            DataOutput::new(sinks::remote_stream::open(context, stream)?, sinks::remote_stream::STEP)
+            DataOutput::new(sinks::remote_stream::open(context, client, source, stream)?, sinks::remote_stream::STEP)
         }
     };
     Pipeline::delivery(&context.to_dyn(), spec, data, Box::new(Transforms::open(context, spec)?))

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use braid_client::{Producer, ProducerOptions, PutRecord, StreamDescription};
+use braid_client::{Client, Producer, ProducerOptions, PutRecord, StreamDescription};
 use braid_env::time::wall_ms;
 use braid_pipeline::RemoteStream;
 use braid_runner::batch::Batch;
@@ -37,6 +37,9 @@ const CHUNK_RECORDS_MAX: usize = 2_000;
 const REOPEN_AFTER: Duration = Duration::from_secs(600);
 
 struct StreamSink {
+    own_cluster: Client,
+    /// The stream here.
+    source: String,
     remote: Remote,
     stream: String,
     labels: Labels,
@@ -51,9 +54,16 @@ struct Writer {
     opened: Instant,
 }
 
-pub fn open(context: &Context, spec: &RemoteStream) -> Result<Arc<dyn Sink>, Stall> {
+pub fn open(
+    context: &Context,
+    own_cluster: &Client,
+    source: &str,
+    spec: &RemoteStream,
+) -> Result<Arc<dyn Sink>, Stall> {
     let origin = if spec.origin.is_empty() { &context.uid } else { &spec.origin };
     Ok(Arc::new(StreamSink {
+        own_cluster: own_cluster.clone(),
+        source: source.to_owned(),
         remote: Remote::new(context, spec.cluster.as_ref().expect("the spec is checked"))?,
         stream: spec.stream.clone(),
         labels: Labels { origin: origin.clone(), uid: context.uid.clone() },
@@ -94,6 +104,7 @@ impl Sink for StreamSink {
 impl StreamSink {
     async fn describe(&self) -> Result<StreamDescription, Stall> {
         let stream = self.remote.client().await?.stream(&self.stream).describe().await.map_err(other_cluster)?;
+        self.check_not_source(&stream).await?;
         if !stream.takes_metadata {
             return Err(Stall("the other cluster takes no headers yet: upgrade it, and finalize the upgrade".into()));
         }
@@ -101,6 +112,19 @@ impl StreamSink {
             return Err(Stall(format!("the other cluster's stream takes records only from producer {only}")));
         }
         Ok(stream)
+    }
+
+    /// A longer loop shows only in the records' headers.
+    async fn check_not_source(&self, stream: &StreamDescription) -> Result<(), Stall> {
+        let own = self.own_cluster.stream(&self.source).describe().await?;
+        if (&own.arn, own.created) != (&stream.arn, stream.created) {
+            return Ok(());
+        }
+        let other_id = self.remote.client().await?.cluster_id(&self.stream).await.map_err(other_cluster)?;
+        if other_id == self.own_cluster.cluster_id(&self.source).await? {
+            return Err(Stall("it is a loop: the destination is the stream that this delivery reads".into()));
+        }
+        Ok(())
     }
 
     async fn open_writer(&self, shard: &str) -> Result<Writer, Stall> {
