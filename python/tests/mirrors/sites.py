@@ -113,10 +113,11 @@ class Site(Cluster):
         for node in list(self.processes):
             self.kill(node)
 
-    def restart_hours_later(self):
-        """Retention is at least an hour, so all of the site's programs get a clock that is three hours ahead."""
+    def restart_hours_later(self, hours=3):
+        """Retention is at least an hour, so all of the site's programs get a clock that is ahead."""
         library = self.directory / "later.so"
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "python/tests/spark/later.c"], check=True)
+        source = ROOT / "python/tests/spark/later.c"
+        subprocess.run(["cc", "-shared", "-fPIC", f"-DHOURS={hours}", "-o", library, source], check=True)
         self._environment = {"LD_PRELOAD": str(library)}
         self.kill_all()
         self.start_all(self._environment)

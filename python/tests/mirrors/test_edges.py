@@ -112,6 +112,22 @@ def test_an_outage_of_hours_doubles_nothing(first, second, link):
     assert_once_and_in_order(stored(gathered), range(1_500))
 
 
+def test_an_outage_that_the_centre_may_have_forgotten_stops_the_delivery(first, second, link):
+    gathered = first.create("all", retention=timedelta(days=1))
+    orders = second.create("orders", retention=timedelta(days=7))
+    second.run(*forward(link))
+    with link.down():
+        write(orders, range(500))
+        for site in (first, second):
+            site.restart_hours_later(30)
+    second.wait_until_stopped("delivery", "up", "It may have forgotten")
+    assert count(gathered) == 0
+
+    gathered.update(retention=timedelta(days=7))
+    wait_for("all has arrived", lambda: count(gathered) >= 500)
+    assert_once_and_in_order(stored(gathered), range(500))
+
+
 def test_a_raised_limit_and_a_rewind_take_effect(first, second, link):
     gathered, orders = first.create("all"), second.create("orders", 1)
     second.run(*forward(link))
