@@ -2,6 +2,7 @@
 
 import json
 import threading
+from datetime import timedelta
 
 import braid
 import pytest
@@ -152,3 +153,22 @@ def test_a_delivery_of_a_mirror_waits_for_the_promotion(second, orders, mirror):
     second.run("mirror", "promote", "dr")
     write(mirror, range(100, 200))
     wait_for("the delivery writes", lambda: [path for path in lake.rglob("*") if path.is_file()])
+
+
+def test_a_delivery_that_is_rewound_before_the_switch_begins_at_that_time(first, second, link, orders, mirror):
+    delivered = first.create("delivered")
+    write(orders, range(100))
+    wait_until_mirrored(orders, mirror)
+    passed = contents(orders)
+    since = max(row["arrival_time"] for row in passed) + timedelta(milliseconds=1)
+    destination = f"braid+{link.scheme}://{link.addresses}/delivered"
+    second.run("delivery", "create", "up", "--stream", "orders", "--to", destination, "--every", "1s")
+    write(orders, range(100, 200))
+    wait_until_mirrored(orders, mirror)
+
+    second.run("delivery", "reset", "up", "--to", since.isoformat(), "--yes")
+    assert count(delivered) == 0
+    second.run("mirror", "promote", "dr")
+    write(mirror, range(200, 300))
+    wait_for("all is delivered", lambda: count(delivered) >= 200)
+    assert_once_and_in_order(stored(delivered), range(100, 300))

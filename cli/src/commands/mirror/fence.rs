@@ -26,8 +26,9 @@ use crate::output::{Format, note, print_result, waiting};
 /// Run it at the former source after a forced promotion of its mirror. Each line of the file is one record, as `braid get
 /// --output json` prints it; parents come before their children. Nothing is deleted.
 ///
+/// Don't run it before a planned switch: `braid mirror promote` fences the source by itself, and would need --force.
+///
 /// Examples:
-///   braid mirror fence orders
 ///   braid mirror fence orders --from https://site-b:7070 --export tail.jsonl
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
