@@ -1,6 +1,5 @@
 //! What all resources of a worker share. A sink or a transform reaches it through its resource's context.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use braid_mirror::TransferMemory;

@@ -117,7 +117,8 @@ impl StreamSink {
     /// A longer loop shows only in the records' headers.
     async fn check_not_source(&self, stream: &StreamDescription) -> Result<(), Stall> {
         let own = self.own_cluster.stream(&self.source).describe().await?;
-        if (&own.arn, own.created) != (&stream.arn, stream.created) {
+        let is_namesake = own.name.rsplit('/').next() == stream.name.rsplit('/').next();
+        if !is_namesake || own.created != stream.created {
             return Ok(());
         }
         let other_id = self.remote.client().await?.cluster_id(&self.stream).await.map_err(other_cluster)?;
