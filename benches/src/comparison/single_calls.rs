@@ -11,6 +11,7 @@ use braid_jepsen::cluster::BOUND;
 use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
 use braid_transport::{Channel, ChannelOptions};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -70,6 +71,7 @@ async fn add_row(
     column: &mut Column<'_>,
 ) {
     let (calls, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let noise = Noise::new(RECORD_BYTES);
     let mut callers = Vec::new();
     for (caller, api) in Vec::from_iter(nodes).into_iter().cycle().take(CALLERS).enumerate() {
         let (calls, is_over) = (calls.clone(), is_over.clone());
@@ -77,7 +79,7 @@ async fn add_row(
             calls.fetch_add(1, Relaxed);
             !is_over.load(Relaxed)
         };
-        callers.push(prepare(caller, api, goes_on).await);
+        callers.push(prepare(caller, noise.next(), api, goes_on).await);
     }
     let callers = JoinSet::from_iter(callers);
     sleep(WARM_UP).await;
@@ -100,9 +102,13 @@ async fn only_leader(braid: &Braid) -> Option<String> {
 }
 
 /// Connects and signs, which must not count. The result makes calls for as long as it `goes_on`, and panics if one fails.
-async fn prepare(caller: usize, api: Api, goes_on: impl Fn() -> bool + Send + 'static) -> BoxFuture<'static, ()> {
-    let (keys, data) =
-        (Vec::from_iter((0..KEYS).map(|nth| format!("{caller}-{nth}"))), Noise::new(RECORD_BYTES).next());
+async fn prepare(
+    caller: usize,
+    data: Bytes,
+    api: Api,
+    goes_on: impl Fn() -> bool + Send + 'static,
+) -> BoxFuture<'static, ()> {
+    let keys = Vec::from_iter((0..KEYS).map(|nth| format!("{caller}-{nth}")));
     let mut turns = (0..KEYS).cycle();
     let turns = std::iter::from_fn(move || if goes_on() { turns.next() } else { None });
     match api {
