@@ -1,6 +1,6 @@
 //! Channels to other nodes, for calls of the API.
 //!
-//! Invariant: there is at most one channel per node. If calls on it go unanswered for a while, it is dropped.
+//! Invariant: there is at most one channel per node and lane. If calls on it go unanswered for a while, it is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -15,15 +15,22 @@ use tonic::{Code, Response, Status};
 
 use super::{CallError, MESSAGE_BYTES_MAX};
 use crate::call::{Error, Reason};
-use crate::peer::Dialer;
+use crate::peer::{Dialer, Lane};
 use crate::wire::error::from_status;
 
 /// How long calls on a channel may go unanswered before the channel is dropped. A connection can be dead without either
 /// end knowing (a lost NAT entry, a peer without power). TCP would keep trying for many minutes.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// A node, and the address at which it takes forwarded calls.
-pub type Place = (NodeId, String);
+/// Where a channel leads.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub node: NodeId,
+    /// Where it takes forwarded calls.
+    pub address: String,
+    /// Forwarded records spread over as many connections as log entries do.
+    pub lane: Lane,
+}
 
 /// Which of the other nodes' ports the channels lead to.
 #[derive(Clone, Copy)]
@@ -78,7 +85,7 @@ impl Channels {
                 Some(error) => CallError::Refused(error),
                 // gRPC itself responds so to a call that it has no handler for.
                 None if status.code() == Code::Unimplemented => {
-                    let why = format!("node {} runs a release that does not serve this call", place.0);
+                    let why = format!("node {} runs a release that does not serve this call", place.node);
                     CallError::Refused(Error::new(Reason::Unsupported, why))
                 }
                 None => CallError::Lost(lost(&status)),
@@ -92,8 +99,8 @@ impl Channels {
         }
         // Two callers may dial at once. The later channel stays; the other one ends with its call.
         let channel = match self.port {
-            Port::Peer => self.dialer.dial(&place.1, Some(place.0)).await?,
-            Port::Client => self.dialer.dial_client_port(&place.1).await?,
+            Port::Peer => self.dialer.dial(&place.address, Some(place.node)).await?,
+            Port::Client => self.dialer.dial_client_port(&place.address).await?,
         };
         self.lock().insert(place.clone(), Known { channel: channel.clone(), silent_since: None });
         Ok(channel)

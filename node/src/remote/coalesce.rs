@@ -68,7 +68,7 @@ impl Remote {
         if is_small && !options.keep_order && !options.has_terms() && options.only_shards.is_empty() {
             let (answer, outcome) = oneshot::channel();
             let records = records.iter().map(|(shard, record)| (*shard, (*record).clone())).collect();
-            let destination = (self.place.0, group, stream.clone(), self.compresses_puts);
+            let destination = (self.place.node, group, stream.clone(), self.compresses_puts);
             if self.connections.coalescer.push(&destination, Waiting { records, bytes, deadline, answer }) {
                 task::spawn(self.clone().send_waiting(destination));
             }

@@ -122,7 +122,8 @@ impl Nodes {
 
     /// The node `node`, which serves other nodes at `address`.
     pub fn at(&self, node: NodeId, address: impl Into<String>) -> Remote {
-        Remote { connections: self.0.clone(), place: (node, address.into()), compresses_puts: false, omission: None }
+        let place = Place { node, address: address.into(), lane: Lane::for_entries(GroupId::CATALOG.0) };
+        Remote { connections: self.0.clone(), place, compresses_puts: false, omission: None }
     }
 
     /// Whether some of them may be legacy nodes.
@@ -136,6 +137,12 @@ impl Remote {
     /// cluster knows zstd, and their lengths are no secret.
     pub fn compressing_puts(self, compresses_puts: bool) -> Remote {
         Remote { compresses_puts, ..self }
+    }
+
+    /// The same node, over the connection for this group's records.
+    pub fn for_group(mut self, group: GroupId) -> Remote {
+        self.place.lane = Lane::for_entries(group.0);
+        self
     }
 
     /// The same node, which is asked to omit the records from its responses to reads.
@@ -166,7 +173,7 @@ impl Remote {
         Made: Future<Output = Result<Response<R>, Status>>,
     {
         let Connections { peer_ports, client_ports, legacy, .. } = &*self.connections;
-        let node = self.place.0;
+        let node = self.place.node;
         if !legacy.may_exist() {
             return peer_ports.call(&self.place, |client| make(client, self.request(message, deadline))).await;
         }
@@ -176,7 +183,8 @@ impl Remote {
                 result => return result,
             }
         }
-        let client_port = (node, legacy.address(node).ok_or(CallError::NotSent)?);
+        let client_port =
+            Place { node, address: legacy.address(node).ok_or(CallError::NotSent)?, lane: self.place.lane };
         let mut marked = self.request(message, deadline);
         marked.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
         match client_ports.call(&client_port, |client| make(client, marked)).await {
@@ -350,7 +358,7 @@ pub async fn change_catalog(
     command: &CatalogCommand,
     deadline: Instant,
 ) -> Result<LogIndex, CallError> {
-    let asked = catalog.ask(leader.place.0, Kind::CatalogChange, command.encode(), deadline - Instant::now()).await;
+    let asked = catalog.ask(leader.place.node, Kind::CatalogChange, command.encode(), deadline - Instant::now()).await;
     if matches!(&asked, Err(LinkError::Refused(why)) if why == UNKNOWN_FRAME) {
         // Boxed, so that this rare path adds nothing to the size and type depth of every caller's future.
         return legacy_catalog::change(catalog, leader, command, deadline).boxed().await;

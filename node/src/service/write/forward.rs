@@ -72,7 +72,8 @@ impl Writes {
         reachable!(Mark::PutForwarded);
         let records: Vec<(ShardId, &Record)> = items.iter().map(|item| (item.route.shard, item.record())).collect();
         let indexes: Vec<usize> = items.iter().map(|item| item.nth).collect();
-        let node = self.cluster.nodes.at(leader, address).compressing_puts(append.routes.is_compressed);
+        let node =
+            self.cluster.nodes.at(leader, address).for_group(group).compressing_puts(append.routes.is_compressed);
         let stream = &append.routes.stream.name;
         let response =
             pin!(node.put_coalesced(group, stream, &records, &indexes, &append.options, append.call.deadline));
