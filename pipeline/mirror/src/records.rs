@@ -174,16 +174,9 @@ impl Session<'_> {
         if reads.len() != from.len() {
             return Err(MirrorError::NotYet("the source has left out a shard"));
         }
-        // The record after a gap shows how old the gap is. So a shard that the response had no room for stays where it is.
-        for (read, (_, next)) in reads.iter_mut().zip(&from) {
-            let is_unread = read.slices.is_empty() && read.first == read.end.trimmed && read.first < read.end.next;
-            if is_unread {
-                read.first = *next;
-            }
-        }
 
         let mut slices = Vec::new();
-        for read in &reads {
+        for read in &mut reads {
             let next =
                 self.state().cursors.get(&read.shard).filter(|cursor| cursor.is_in_transfer).map(|cursor| cursor.next);
             // A shard without new records may have been closed here meanwhile.
@@ -203,7 +196,7 @@ impl Session<'_> {
     }
 
     /// Fails unless the read continues at `next`, or the records between may be left out.
-    async fn bridge_gap(&self, read: &ShardSlices, next: Offset) -> Result<(), MirrorError> {
+    async fn bridge_gap(&self, read: &mut ShardSlices, next: Offset) -> Result<(), MirrorError> {
         let ShardSlices { shard, first, end, .. } = *read;
         if next > end.next {
             return Err(MirrorError::Diverged { shard, why: "it has more records than the source's" });
@@ -211,14 +204,14 @@ impl Session<'_> {
         if first == next {
             return Ok(());
         }
+        let retention_ms = self.state().source.settings.retention_ms;
+        let Some(missing_until_ms) = missing_until_ms(read, retention_ms) else {
+            // The cursor stays, and a later read judges the gap.
+            read.first = next;
+            return Ok(());
+        };
         // A new mirror begins with the oldest records that it can get, and retention may overtake it a few times.
-        // The retention may have been raised since the trim, so only its minimum says how old the trimmed records were.
-        let retention_ms = self.state().source.settings.retention_ms.min(RETENTION_MS_MIN);
-        let expired_ms = read.time_ms.saturating_sub(retention_ms);
-        let is_trimmed = first <= end.trimmed;
-        let following_ms = read.slices.first().map_or(end.last_time_ms, |slice| slice.arrival_ms);
-        let missing_until_ms = if is_trimmed { following_ms.min(expired_ms) } else { following_ms };
-        let is_history = is_trimmed && missing_until_ms <= self.mirror.since_ms;
+        let is_history = first <= end.trimmed && missing_until_ms <= self.mirror.since_ms;
         if !is_history && missing_until_ms > self.copy.options.accepted_gaps_ms {
             return Err(MirrorError::Gap { shard, from: next, to: first });
         }
@@ -241,5 +234,58 @@ impl Session<'_> {
         let mut status = self.copy.lock();
         status.complete_ms = status.complete_ms.max(complete_ms);
         status.records += records;
+    }
+}
+
+/// The latest time at which the missing records before `read` may have arrived. `None` if the response had no room for the record
+/// after them, which would show that.
+fn missing_until_ms(read: &ShardSlices, retention_ms: u64) -> Option<u64> {
+    let is_trimmed = read.first <= read.end.trimmed;
+    let following_ms = match read.slices.first() {
+        Some(slice) => slice.arrival_ms,
+        None if is_trimmed && read.first < read.end.next => return None,
+        None => read.end.last_time_ms,
+    };
+    // The retention may have been raised since the trim, so only its minimum says how old trimmed records were.
+    let expired_ms = read.time_ms.saturating_sub(retention_ms.min(RETENTION_MS_MIN));
+    Some(if is_trimmed { following_ms.min(expired_ms) } else { following_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use braid_stream::mirror::calls::MirroredSlice;
+
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// A read at hour 100, of a shard that is trimmed up to offset 10 and had its last record at hour 90.
+    fn missing_until_hour(following_hour: Option<u64>, next: u64, retention_hours: u64) -> Option<u64> {
+        let first = Offset(10);
+        let slice = |hour| MirroredSlice {
+            first,
+            count: 1,
+            arrival_ms: hour * HOUR_MS,
+            numbered: None,
+            plain_bytes: 0,
+            records: Default::default(),
+        };
+        let end =
+            ShardEnd { trimmed: first, next: Offset(next), last_time_ms: 90 * HOUR_MS, bytes: 0, closed_ms: None };
+        let slices = following_hour.into_iter().map(slice).collect();
+        let read = ShardSlices { shard: 0, first, slices, end, time_ms: 100 * HOUR_MS, is_encrypted: false };
+        missing_until_ms(&read, retention_hours * HOUR_MS).map(|ms| ms / HOUR_MS)
+    }
+
+    #[test]
+    fn a_raised_retention_makes_no_gap_older() {
+        assert_eq!([1, 24, 168].map(|hours| missing_until_hour(Some(80), 20, hours)), [Some(80); 3]);
+        assert_eq!(missing_until_hour(Some(100), 20, 168), Some(99));
+    }
+
+    #[test]
+    fn a_gap_is_judged_only_by_its_following_record_or_at_the_shards_end() {
+        assert_eq!(missing_until_hour(None, 20, 24), None);
+        assert_eq!(missing_until_hour(None, 10, 24), Some(90));
     }
 }

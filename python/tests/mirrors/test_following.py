@@ -1,6 +1,7 @@
 """A mirror follows its source, and says when it can't."""
 
 import json
+import random
 import time
 from datetime import datetime, timedelta, timezone
 
@@ -27,6 +28,18 @@ def test_a_mirror_has_the_same_shards_and_records_through_splits_merges_and_move
     wait_until_mirrored(orders, mirror)
     assert second.status("dr")["state"] == "running"
     assert "dr" not in second.findings()
+
+
+def test_a_backlog_in_several_raft_groups_is_copied_whole(tmp_path, second):
+    """A response is ordered by Raft group, and has no room for most of its shards."""
+    with Site(tmp_path / "large", 3) as first:
+        orders = first.create("orders", 32)
+        move(first, orders)
+        with orders.producer() as producer:
+            for number in range(1_200):
+                producer.put(str(number), random.randbytes(30_000))
+        second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        wait_until_mirrored(orders, second.stream("orders"))
 
 
 def move(site, stream):
