@@ -109,11 +109,11 @@ impl Session<'_> {
                 let foreign = || MirrorError::ForeignCheckpoints(application.clone());
                 let (wanted, is_ahead) = kcl::clamp(leases, &source.shards, &mirrored).ok_or_else(foreign)?;
                 let known = self.target.kcl_leases(application).await?;
-                if !kcl::may_replace(&known, leases, &source.shards) {
-                    return Err(MirrorError::TableInUse(application.clone()));
-                }
                 let changes = kcl::changes(&known, wanted);
                 if !leases.is_empty() && !changes.is_empty() {
+                    if !kcl::may_replace(&known, leases, &source.shards) {
+                        return Err(MirrorError::TableInUse(application.clone()));
+                    }
                     self.target
                         .write(WriteCall::KclLeases { application: application.clone(), leases: changes })
                         .await?;
