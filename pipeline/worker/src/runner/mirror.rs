@@ -35,11 +35,12 @@ struct MirrorRunner<'a> {
     candidate: &'a Candidate,
     spec: Mirror,
     source: Remote,
-    memory: Arc<MemoryShare>,
 }
 
-#[derive(Default)]
-struct Copies(Mutex<Selection>);
+struct Copies {
+    selection: Mutex<Selection>,
+    memory: Arc<MemoryShare>,
+}
 
 #[derive(Default)]
 struct Selection {
@@ -73,8 +74,7 @@ impl<'a> MirrorRunner<'a> {
     fn new(candidate: &'a Candidate) -> Result<MirrorRunner<'a>, Stall> {
         let spec: Mirror = decode(&candidate.resource.spec)?;
         let source = Remote::new(&candidate.context, spec.source.as_ref().expect("the spec is checked"))?;
-        let memory = Arc::new(candidate.context.worker.transfers.share());
-        Ok(MirrorRunner { candidate, spec, source, memory })
+        Ok(MirrorRunner { candidate, spec, source })
     }
 
     /// "Running" promises that the source responds, and that each stream can be copied.
@@ -96,8 +96,9 @@ impl<'a> MirrorRunner<'a> {
             return Ok(());
         }
         let source = self.source.client().await?;
-        for stream in self.select_streams(source, &Copies::default()).await? {
-            self.copy_of(source, &stream).await?.check().await.map_err(|error| problem(&stream, &error))?;
+        let copies = Copies::new(self.candidate);
+        for stream in self.select_streams(source, &copies).await? {
+            self.copy_of(source, &stream, &copies).await?.check().await.map_err(|error| problem(&stream, &error))?;
         }
         Ok(())
     }
@@ -123,7 +124,7 @@ impl<'a> MirrorRunner<'a> {
         let mut new = Vec::new();
         for stream in &selected {
             if !copies.has(stream) {
-                new.push((stream.clone(), Arc::new(self.copy_of(source, stream).await?)));
+                new.push((stream.clone(), Arc::new(self.copy_of(source, stream, copies).await?)));
             }
         }
         // All at once: a report about some of the streams would be taken for one about all.
@@ -180,7 +181,7 @@ impl<'a> MirrorRunner<'a> {
         Ok(self.candidate.client.cluster_id(&self.candidate.resource.source).await?)
     }
 
-    async fn copy_of(&self, source: &Client, stream: &str) -> Result<StreamCopy, Stall> {
+    async fn copy_of(&self, source: &Client, stream: &str, copies: &Copies) -> Result<StreamCopy, Stall> {
         let local = self.spec.copy_name(stream);
         let applications = self.spec.kcl_applications.iter().filter(|(_, read)| *read == stream);
         let options = Options {
@@ -189,7 +190,7 @@ impl<'a> MirrorRunner<'a> {
             promoted_term: self.spec.promotion.as_ref().map(|promotion| promotion.terms[&local]),
             fence_until_ms: self.spec.promotion.as_ref().map_or(0, |promotion| promotion.fence_until_ms),
             own_cluster: self.own_cluster().await?,
-            memory: self.memory.clone(),
+            memory: copies.memory.clone(),
         };
         Ok(StreamCopy::new(Site::new(source, stream), self.own_site(&local), options))
     }
@@ -245,7 +246,7 @@ impl Job for MirrorRunner<'_> {
     ) -> Result<(), Stall> {
         // Only the elected worker learns when these problems are over.
         let _problems = [Part::Maintenance, Part::Streams].map(|part| self.candidate.health.hold(part));
-        let copies = Copies::default();
+        let copies = Copies::new(self.candidate);
         tokio::select! {
             never = self.supervise(&copies) => match never {},
             failed = self.report(lease, &copies, checkpoint.mirror.unwrap_or_default(), succeeded) => failed,
@@ -255,6 +256,10 @@ impl Job for MirrorRunner<'_> {
 }
 
 impl Copies {
+    fn new(candidate: &Candidate) -> Copies {
+        Copies { selection: Mutex::default(), memory: Arc::new(candidate.context.worker.transfers.share()) }
+    }
+
     /// Also returns the number of records that were copied since the last call, and when the streams were listed.
     fn take_statuses(&self) -> (BTreeMap<String, Status>, u64, u64) {
         let mut statuses = BTreeMap::new();
@@ -273,7 +278,7 @@ impl Copies {
     }
 
     fn lock(&self) -> MutexGuard<'_, Selection> {
-        self.0.lock().expect("no panic while locked")
+        self.selection.lock().expect("no panic while locked")
     }
 }
 

@@ -41,12 +41,12 @@ struct KinesisSource<'a> {
     candidate: &'a Candidate,
     spec: Source,
     api: Api,
-    memory: MemoryShare,
 }
 
 /// From the stored positions to the first failure.
 struct Session<'a> {
     source: &'a KinesisSource<'a>,
+    memory: MemoryShare,
     progress: Mutex<KinesisProgress>,
     /// The version of the shared state, and what was last stored. Shards that begin together share one store.
     stored: tokio::sync::Mutex<(u64, KinesisProgress)>,
@@ -68,7 +68,7 @@ impl<'a> KinesisSource<'a> {
         if is_namesake && unix_ms(own.created) == (created_s * 1e3).round() as u64 {
             return Err(Stall("it is a loop: the endpoint shows the stream that this source writes".into()));
         }
-        Ok(KinesisSource { candidate, spec, api, memory: candidate.context.worker.transfers.share() })
+        Ok(KinesisSource { candidate, spec, api })
     }
 }
 
@@ -122,7 +122,8 @@ impl<'a> Session<'a> {
             progress.created_s = created_s;
         }
         let stored = tokio::sync::Mutex::new((version, stored));
-        let session = Session { source, progress: Mutex::new(progress), stored };
+        let memory = candidate.context.worker.transfers.share();
+        let session = Session { source, memory, progress: Mutex::new(progress), stored };
         session.store().await?;
         Ok(session)
     }

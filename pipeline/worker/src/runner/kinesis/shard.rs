@@ -52,7 +52,7 @@ impl ShardCopy<'_> {
         let mut iterator = self.new_iterator().await?;
         loop {
             let began = Instant::now();
-            let reserved = source.memory.reserve(PAGE_BYTES).await;
+            let reserved = self.session.memory.reserve(PAGE_BYTES).await;
             let asked_s = wall_ms() / 1_000;
             let mut page = source.api.records(&iterator, None).await?;
             if page.is_some() && self.may_be_overtaken().await? {
