@@ -93,7 +93,7 @@ test("a user pauses and resumes a delivery, and replays its failures", async () 
   const lake = join(cluster.directory, "lake");
   const delivered = () => {
     const files = readdirSync(lake, { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile());
-    return files.map((file) => readFileSync(join(file.path, file.name), "utf8")).join("");
+    return files.map((file) => readFileSync(join(file.parentPath, file.name), "utf8")).join("");
   };
   await cluster.braid("stream", "create", "clicks");
   await cluster.put("clicks", [
