@@ -75,14 +75,15 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings.chain(leaderless(facts)).collect()
 }
 
-/// Whether all nodes answer, and some group is between two leaders or has a replica that is not open.
+/// Whether all nodes answer, and some group is between two leaders, or has a replica that is not open or seems behind. A leader
+/// that probes a new follower's log takes it for behind during a few round trips.
 pub fn may_be_changing(facts: &Facts) -> bool {
-    let is_opening = |group: &GroupId| {
+    let is_unsettled = |group: &GroupId| {
         let mut replicas = facts.groups[group].members.keys().copied().chain(placed(facts, *group));
-        replicas.any(|id| matches!(find_fault(facts, *group, id), Some((Fault::Opening, _))))
+        replicas.any(|id| matches!(find_fault(facts, *group, id), Some((Fault::Opening | Fault::Behind, _))))
     };
     let all_answer = facts.nodes.values().all(|node| node.report.is_some());
-    all_answer && (leaderless(facts).is_some() || facts.groups.keys().any(is_opening))
+    all_answer && (leaderless(facts).is_some() || facts.groups.keys().any(is_unsettled))
 }
 
 fn is_silent(node: &Node) -> bool {

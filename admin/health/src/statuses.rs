@@ -45,8 +45,8 @@ pub struct GroupView<'a> {
 impl Statuses {
     /// Fails if no node describes the cluster.
     ///
-    /// The nodes respond at different moments. So in the middle of a planned move, a group seems to lack its leader or a
-    /// replica. Then this asks again, for up to three seconds.
+    /// The nodes respond at different moments. So in the middle of a planned move, a group seems to lack its leader, a
+    /// replica or some entries. Then this asks again, for up to three seconds.
     pub async fn fetch(client: &Client) -> Result<Statuses, Error> {
         let until = Instant::now() + CHANGE_MAX;
         loop {
