@@ -23,6 +23,7 @@ EXEMPT = {
     "production.md#5-": "test_guides.py runs the guide, and compares its output",
     "production.md#6-": "test_guides.py runs the guide, and compares its output",
     "second-site.md": "the suite `mirrors` has two sites, and runs these steps",
+    "resharding.md#warm-throughput": "node/tests/kinesis/clients.py makes this call with boto3",
     "operations.md#watch": "it is a query for Prometheus",
     "braid stream delete braid-mqtt": "only devices from before feature level 11 have that stream",
     "security.md#tokens-of-an-openid-provider": "node/tests/kinesis/web_identity.py has a provider, and uses its tokens",
