@@ -173,6 +173,26 @@ def test_an_overtaken_iterator_that_finds_no_more_records_stops_the_source_too(s
         second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
 
 
+def test_records_that_a_lowered_retention_removed_during_a_pause_are_a_gap(second, kinesis):
+    orders = second.create("orders")
+    kinesis.client.increase_stream_retention_period(StreamName="orders", RetentionPeriodHours=168)
+    put(kinesis.client, range(100))
+    with AgingProxy(kinesis.port) as proxy:
+        second.run(*create_source(second, proxy.port))
+        wait_for("the old records are copied", lambda: count(orders) == 100)
+        second.run("source", "pause", "aws")
+        wait_for("it has stopped", lambda: second.json("source", "describe", "aws")["state"] == "paused")
+        proxy.hidden = range(150)
+        put(kinesis.client, range(100, 200))
+        second.run("source", "resume", "aws", "--no-wait")
+        second.wait_until_stopped("source", "aws", "gap: Kinesis may have removed records")
+        assert count(orders) == 100
+
+        second.run("source", "resolve", "aws", "--accept-loss")
+        wait_for("the rest is copied", lambda: count(orders) == 150)
+    assert_once_and_in_order(stored(orders), [*range(100), *range(150, 200)])
+
+
 def test_the_largest_record_names_the_limit_to_raise(second, kinesis):
     orders = second.create("orders")
     kinesis.client.put_record(StreamName="orders", PartitionKey="k", Data=bytes((1 << 20) - 1))

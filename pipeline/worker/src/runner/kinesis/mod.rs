@@ -46,6 +46,9 @@ struct KinesisSource<'a> {
 /// From the stored positions to the first failure.
 struct Session<'a> {
     source: &'a KinesisSource<'a>,
+    resumed_s: u64,
+    /// Of the stream that it writes.
+    record_bytes_max: u64,
     memory: MemoryShare,
     progress: Mutex<KinesisProgress>,
     /// The version of the shared state, and what was last stored. Shards that begin together share one store.
@@ -103,17 +106,18 @@ impl<'a> Session<'a> {
         let mut progress = stored.clone();
         let summary = source.api.summary().await?;
         let created_s = summary.stream_creation_timestamp as u64;
-        position::note_retention(&mut progress, summary.retention_s(), wall_ms() / 1_000);
+        let resumed_s = wall_ms() / 1_000;
+        position::note_retention(&mut progress, summary.retention_s(), resumed_s);
+        let own = candidate.client.stream(&source.spec.stream).describe().await?;
 
         let accepted_version = source.spec.resolutions.unwrap_or_default().accept_loss_version;
         let is_resolved = accepted_version > progress.resolved_version;
         if is_resolved {
             progress.resolved_version = accepted_version;
-            progress.accepted_s = progress.expired_s;
+            position::accept_loss(&mut progress, resumed_s);
         }
         if progress.stored_ms > 0 && !is_resolved {
-            let own_retention = candidate.client.stream(&source.spec.stream).describe().await?.retention;
-            let remembered_ms = PRODUCER_MS.max(own_retention.as_millis() as u64);
+            let remembered_ms = PRODUCER_MS.max(own.retention.as_millis() as u64);
             let retained_ms = wall_ms().saturating_sub(progress.expired_s * 1_000);
             check_continuity(&progress, created_s, remembered_ms.min(retained_ms), candidate)?;
         }
@@ -123,7 +127,8 @@ impl<'a> Session<'a> {
         }
         let stored = tokio::sync::Mutex::new((version, stored));
         let memory = candidate.context.worker.transfers.share();
-        let session = Session { source, memory, progress: Mutex::new(progress), stored };
+        let record_bytes_max = own.limits.record_bytes_max;
+        let session = Session { source, resumed_s, record_bytes_max, memory, progress: Mutex::new(progress), stored };
         session.store().await?;
         Ok(session)
     }

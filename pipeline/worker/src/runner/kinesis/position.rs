@@ -14,6 +14,9 @@ const NUMBERS_SKIPPED: u64 = 1 << 40;
 /// Kinesis' model allows no longer sequence number.
 const DIGITS_MAX: usize = 129;
 
+/// AWS allows no shorter retention.
+const RETENTION_MIN_S: u64 = 24 * 3_600;
+
 /// What Kinesis may have removed.
 #[derive(Copy, Clone)]
 pub struct Horizon {
@@ -27,6 +30,20 @@ impl Horizon {
     pub fn new(progress: &KinesisProgress, now_s: u64) -> Horizon {
         let expired_s = progress.expired_s.max(now_s.saturating_sub(progress.retention_s));
         Horizon { expired_s, accepted_s: progress.accepted_s }
+    }
+
+    /// Before the source resumed, the retention may have been lowered and raised again.
+    pub fn after_pause(self, resumed_s: u64) -> Horizon {
+        Horizon { expired_s: self.expired_s.max(resumed_s.saturating_sub(RETENTION_MIN_S)), ..self }
+    }
+}
+
+/// Accepts what the current positions may have lost, but nothing that retention removes later.
+pub fn accept_loss(progress: &mut KinesisProgress, resumed_s: u64) {
+    progress.accepted_s = progress.expired_s;
+    let doubtful_s = Horizon::new(progress, resumed_s).after_pause(resumed_s).expired_s;
+    for position in progress.shards.values_mut().filter(|position| position.complete_s < doubtful_s) {
+        position.complete_s = position.complete_s.min(progress.accepted_s);
     }
 }
 
@@ -127,6 +144,26 @@ mod tests {
         assert_eq!(Horizon::new(&progress, 1_010).expired_s, 910);
         note_retention(&mut progress, 700, 1_200);
         assert_eq!([1_200, 1_900].map(|now_s| Horizon::new(&progress, now_s).expired_s), [1_100, 1_200]);
+    }
+
+    #[test]
+    fn a_pause_beyond_the_shortest_retention_is_a_gap_unless_the_anchor_is_left() {
+        const DAY_S: u64 = 86_400;
+        let mut progress = KinesisProgress::default();
+        progress.shards.extend([(0, position(true, 8 * DAY_S)), (1, position(true, 9 * DAY_S))]);
+        note_retention(&mut progress, 7 * DAY_S, 10 * DAY_S);
+        let begin = |progress: &KinesisProgress, shard, first| {
+            start(&progress.shards[&shard], Some(&[first]), Horizon::new(progress, 10 * DAY_S).after_pause(10 * DAY_S))
+        };
+        assert_eq!(begin(&progress, 0, 0x42), Ok(Start::AtStoredAnchor));
+        assert_eq!(begin(&progress, 0, 0x43), Err(Gap));
+        assert_eq!(begin(&progress, 1, 0x43), Ok(Start::At(8)));
+
+        accept_loss(&mut progress, 10 * DAY_S);
+        assert_eq!(begin(&progress, 0, 0x43), Ok(Start::At(7 + NUMBERS_SKIPPED)));
+        assert_eq!(begin(&progress, 1, 0x43), Ok(Start::At(8)));
+        progress.shards.insert(0, position(true, 4 * DAY_S));
+        assert_eq!(begin(&progress, 0, 0x43), Err(Gap));
     }
 
     #[test]

@@ -30,7 +30,6 @@ struct ShardCopy<'a> {
     id: u64,
     shard: &'a Shard,
     producer: Producer,
-    record_bytes_max: u64,
     /// The number of the iterator's next record. `None` until a new iterator has shown where it begins.
     next_number: Option<u64>,
 }
@@ -40,10 +39,8 @@ pub async fn copy(session: &Session<'_>, id: u64, shard: &Shard) -> Result<(), S
     let candidate = session.source.candidate;
     let name = format!("kinesis.{}.{}.{id}", candidate.resource.uid, session.progress().created_s);
     let options = ProducerOptions::default().exactly_once(name);
-    let stream = candidate.client.stream(&candidate.resource.source);
-    let record_bytes_max = stream.describe().await?.limits.record_bytes_max;
-    let producer = stream.producer(options).await?;
-    ShardCopy { session, id, shard, producer, record_bytes_max, next_number: None }.run().await
+    let producer = candidate.client.stream(&candidate.resource.source).producer(options).await?;
+    ShardCopy { session, id, shard, producer, next_number: None }.run().await
 }
 
 impl ShardCopy<'_> {
@@ -150,7 +147,8 @@ impl ShardCopy<'_> {
                 "{KINESIS_GAP} Kinesis may have removed records of {shard} after sequence number {after:?}. {hint}"
             ))
         };
-        let number = match position::start(&known, sequence.as_deref(), self.session.horizon()).map_err(gap)? {
+        let horizon = self.session.horizon().after_pause(self.session.resumed_s);
+        let number = match position::start(&known, sequence.as_deref(), horizon).map_err(gap)? {
             Start::AtStoredAnchor => {
                 self.next_number = Some(known.number + 1);
                 return Ok(1);
@@ -172,7 +170,7 @@ impl ShardCopy<'_> {
     }
 
     fn check_sizes(&self, puts: &[PutRecord]) -> Result<(), Stall> {
-        let limit = self.record_bytes_max;
+        let limit = self.session.record_bytes_max;
         let Some(size) = puts.iter().map(record_size).find(|size| *size > limit) else { return Ok(()) };
         Err(Stall(format!(
             "a record has {size} bytes with its arrival time, and the stream takes {limit}. Raise that: \
