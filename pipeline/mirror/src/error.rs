@@ -60,6 +60,11 @@ pub enum MirrorError {
          mirror and create it again, which copies nothing twice"
     )]
     PromotionExpired,
+    #[error(
+        "{0} has yet to read records that this site had removed before it learned of the source's longer retention. Let it \
+         catch up at the source, or move it past them. Then promote the mirror again, without --force"
+    )]
+    ReaderBehind(String),
     #[error("the checkpoints of KCL application {0} belong to another stream")]
     ForeignCheckpoints(String),
     #[error(

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_stream::SequenceNumber;
+use braid_stream::consumer_group::Place;
 use braid_stream::mirror::calls::KclLease;
+use braid_stream::{Offset, SequenceNumber};
 
 use crate::lineage::{self, Shards};
 use crate::positions::MirroredShards;
@@ -62,6 +63,14 @@ pub fn may_replace(known: &Leases, at_source: &Leases, source: &Shards) -> bool 
         }
     }
     has_own || !has_unlisted
+}
+
+/// The first offset that the application has yet to read in the lease's shard, if it has one.
+pub fn next_offset(lease: &KclLease) -> Option<Offset> {
+    match SequenceNumber::parse(&lease.checkpoint) {
+        Ok(number) => Place::After(number).next_offset(),
+        Err(_) => (lease.checkpoint == TRIM_HORIZON).then_some(Offset(0)),
+    }
 }
 
 /// The shards with a descendant that has a lease.

@@ -4,7 +4,7 @@
 //!            ┌─ lineage.rs    compares the two streams; follows splits and merges ─┐
 //!  source ───┼─ records.rs    reads slices, and appends each at its offset ────────┼──▶ mirror
 //!            └─ positions.rs  producers, consumer groups, KCL's leases ────────────┘
-//!                    switch.rs: fence the source ─▶ drain ─▶ promote
+//!                    switch.rs: readers.rs ─▶ fence the source ─▶ drain ─▶ promote
 //! ```
 //! Invariant: it stores nothing. After any failure, it starts again from what the mirror has. Two that run at once do no harm,
 //! because the mirror takes each slice only at its offset.
@@ -16,6 +16,7 @@ mod kcl;
 mod lineage;
 mod memory;
 mod positions;
+mod readers;
 mod records;
 mod session;
 mod site;

@@ -22,6 +22,7 @@ use crate::{MirrorError, Site};
 const FENCE_LAG_MS: u64 = 2_000;
 
 const POLL: Duration = Duration::from_millis(20);
+const OBSTACLE_POLL: Duration = Duration::from_millis(200);
 
 impl Session<'_> {
     /// Returns only if the mirror is to be promoted, and has all records of its fenced source.
@@ -30,10 +31,9 @@ impl Session<'_> {
             if self.copy.options.promoted_term.is_none() {
                 return std::future::pending().await;
             }
-            self.wait_until(Session::has_caught_up).await;
-            while self.is_promotion_expired() {
-                self.copy.lock().problem = Some(MirrorError::PromotionExpired);
-                time::sleep(POLL).await;
+            while let Some(obstacle) = self.find_obstacle().await? {
+                self.copy.lock().problem = Some(obstacle);
+                time::sleep(OBSTACLE_POLL).await;
             }
             let source = self.fence_source().await?;
             let ends = self.source.ends(&source).await?;
@@ -63,11 +63,17 @@ impl Session<'_> {
         state.has_positions && has_shards && (is_recent || is_idle)
     }
 
-    /// A source that is fenced already must be drained at any time.
-    fn is_promotion_expired(&self) -> bool {
+    /// Waits until the mirror has caught up, and says why the source must not be fenced then.
+    async fn find_obstacle(&self) -> Result<Option<MirrorError>, MirrorError> {
+        self.wait_until(Session::has_caught_up).await;
         let (source, target) = self.descriptions();
-        let is_fenced = source.mirror.is_some_and(|mirror| mirror.source == Some(target.identity));
-        !is_fenced && wall_ms() > self.copy.options.fence_until_ms
+        // A source that is fenced already must be drained at any time.
+        if source.mirror.is_some_and(|mirror| mirror.source == Some(target.identity)) {
+            return Ok(None);
+        }
+        let is_expired = || wall_ms() > self.copy.options.fence_until_ms;
+        let behind = if is_expired() { None } else { self.find_reader_behind().await? };
+        Ok(if is_expired() { Some(MirrorError::PromotionExpired) } else { behind.map(MirrorError::ReaderBehind) })
     }
 
     /// Returns the source as it stays.

@@ -11,6 +11,8 @@ class Link:
     def __init__(self, cluster, round_trip=0.0):
         self.scheme = "https" if cluster.credentials else "http"
         self.bytes_to_nodes = 0
+        # If set, each connection carries no more.
+        self.bytes_per_second = None
         self._delay = round_trip / 2
         self._lost = ()
         self._writers = set()
@@ -81,7 +83,9 @@ class Link:
 
         async def receive():
             with contextlib.suppress(OSError):
-                while data := await reader.read(1 << 20):
+                while data := await reader.read(self.bytes_per_second or 1 << 20):
+                    if self.bytes_per_second:
+                        await asyncio.sleep(len(data) / self.bytes_per_second)
                     if direction not in self._lost:
                         self.bytes_to_nodes += len(data) if direction == "requests" else 0
                         queue.put_nowait((self._loop.time() + self._delay, data))

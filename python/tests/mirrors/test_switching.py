@@ -1,6 +1,7 @@
 """Planned and forced promotions, and the ways back."""
 
 import json
+import random
 import threading
 from datetime import timedelta
 
@@ -139,6 +140,52 @@ def test_the_former_source_saves_its_tail_and_mirrors_afresh(tmp_path, first, se
     first.run("mirror", "promote", "back")
     write(orders, range(6_000, 6_100))
     assert_once_and_in_order(stored(orders), [*range(1_000), *range(5_000, 5_100), *range(6_000, 6_100)])
+
+
+def test_a_switch_waits_for_a_group_that_needs_records_which_only_the_source_has_kept(first, second):
+    orders, mirror = first.create("orders", 1, retention=timedelta(hours=1)), second.stream("orders")
+    second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+    write(orders, range(100))
+    with orders.group("billing") as group:
+        take(group, 100)
+        group.commit()
+    write(orders, range(100, 200))
+    wait_until_mirrored(orders, mirror)
+
+    second.run("mirror", "pause", "dr")
+    orders.update(retention=timedelta(days=7))
+    for site in (first, second):
+        site.restart_hours_later()
+    wait_for("the copy is trimmed", lambda: second.json("shard", "list", "orders")[0]["records"] == 0)
+    second.run("mirror", "resume", "dr")
+    wait_for("the mirror has caught up", lambda: second.status("dr")["lag_seconds"] < 5)
+    assert "consumer group billing has yet to read" in second.refused("mirror", "promote", "dr")
+
+    write(orders, range(200, 300))
+    with orders.group("billing") as group:
+        assert_once_and_in_order(take(group, 200), range(100, 300))
+        group.commit()
+    second.run("mirror", "promote", "dr")
+    write(mirror, range(300, 400))
+    with mirror.group("billing") as group:
+        assert_once_and_in_order(take(group, 100), range(300, 400))
+
+
+def test_a_forced_promotion_names_the_groups_that_had_read_further(second, link, orders, mirror):
+    wait_for("the mirror runs", lambda: second.status("dr")["complete_ms"])
+    # Positions are small, and overtake the records.
+    link.bytes_per_second = 50_000
+    with orders.producer() as producer:
+        for number in range(400):
+            producer.put(str(number), random.randbytes(100_000))
+    with orders.group("billing") as group:
+        unread = 400
+        while unread > 0:
+            unread -= len(group.poll(BOUND_S))
+        group.commit()
+    wait_for("the worker knows", lambda: second.status("dr")["readers_ahead"])
+    link.cut()
+    assert second.json("mirror", "promote", "dr", "--force")["readers_ahead"] == ["consumer group billing"]
 
 
 def test_a_delivery_of_a_mirror_waits_for_the_promotion(second, orders, mirror):
