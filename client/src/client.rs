@@ -88,9 +88,9 @@ impl Client {
         self.caller.options()
     }
 
-    /// The addresses (`host:port`) that it was given or has learned.
+    /// The addresses (`host:port`) that it was given or has learned. Those in [its zone](ClientBuilder::zone) come first.
     pub fn addresses(&self) -> Vec<String> {
-        self.caller.nodes().addresses()
+        self.caller.nodes().addresses_by_distance()
     }
 
     /// Opens a separate connection to the node at `address` (`host:port`), for tools that use `braid.proto` directly.

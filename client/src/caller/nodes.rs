@@ -61,6 +61,13 @@ impl Nodes {
         self.lock().known.clone()
     }
 
+    /// The same, after the nodes in the client's zone.
+    pub fn addresses_by_distance(&self) -> Vec<String> {
+        let state = self.lock();
+        let others = state.known.iter().filter(|address| !state.in_zone.contains_key(*address));
+        state.in_zone.keys().chain(others).cloned().collect()
+    }
+
     /// The group's leader if known. Otherwise, or without a group, any node: the same one until it fails.
     pub fn address_for(&self, group: Option<GroupId>, now: Instant) -> String {
         let mut state = self.lock();

@@ -163,6 +163,8 @@ async fn a_client_reads_at_its_zones_node_while_that_runs() {
 
     assert_eq!(fetch().await.records.len(), 1);
     assert_eq!(zones.metric(zones.follower, "braid_requests_total", "FetchRecords").await, 1);
+    // `braid get` reads at the first of these.
+    assert_eq!(client.addresses()[0], zones.cluster.node(zones.follower).client_address().to_string());
     zones.cluster.stop(zones.follower).await;
     assert_eq!(fetch().await.records.len(), 1);
     zones.cluster.stop_all().await;
