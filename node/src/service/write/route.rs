@@ -28,13 +28,13 @@ type ByGroup<'a> = BTreeMap<GroupId, Vec<Item<'a>>>;
 
 impl Writes {
     /// Appends valid contents. Returns one verdict for each, in order. An error means that nothing was appended.
-    pub(super) async fn append(&self, append: Append<'_>, contents: &[Content<'_>]) -> Result<Vec<Verdict>, Error> {
+    pub(super) async fn append(&self, mut append: Append<'_>, contents: &[Content<'_>]) -> Result<Vec<Verdict>, Error> {
         if contents.iter().any(|content| matches!(content, Content::Slice { .. })) {
             assert!(append.is_local && !append.options.has_terms(), "slices are neither forwarded nor numbered");
         }
         let attempt = self.checks.calls.begin(append.call, CallKind::Write(append.routes.stream.id));
         let is_local = append.is_local;
-        let result = self.append_across_reshards(append, contents).await;
+        let result = self.append_across_reshards(&mut append, contents).await;
         let refusals = result.iter().flatten().filter_map(|(_, verdict)| verdict.outcome.as_ref().err());
         // What a local append has certainly not stored is sent again, so its client does not get that error.
         let is_final = |error: &&Error| !is_local || error.certainty == Certainty::Unknown;
@@ -47,9 +47,10 @@ impl Writes {
         Ok(verdicts.into_iter().map(|(_, verdict)| verdict).collect())
     }
 
+    /// It borrows `append`, because a future holds its arguments twice, and each put copies its future.
     async fn append_across_reshards(
         &self,
-        mut append: Append<'_>,
+        append: &mut Append<'_>,
         contents: &[Content<'_>],
     ) -> Result<Verdicts, Error> {
         let whole_call = append.options.clone();
@@ -57,7 +58,7 @@ impl Writes {
         let mut verdicts = Verdicts::new();
         let mut pending: Vec<usize> = (0..contents.len()).collect();
         loop {
-            let by_group = route(&append, contents, &pending, &mut verdicts);
+            let by_group = route(append, contents, &pending, &mut verdicts);
             if whole_call.is_whole()
                 && let Some(why) = check_one_shard(&by_group)
             {
@@ -72,7 +73,7 @@ impl Writes {
                 }
                 return Ok(verdicts);
             }
-            let mut round = self.append_to_groups(&append, by_group).await;
+            let mut round = self.append_to_groups(append, by_group).await;
 
             let may_wait = !append.is_local && Instant::now() < until;
             let is_outdated = self.is_outdated(&round, &append.routes);
