@@ -190,6 +190,7 @@ async fn samples(client: &Client, stream: &str) -> Result<Vec<Sample>, Error> {
     let to_sample = |record: Record| Sample {
         sequence_number: record.sequence_number.to_string(),
         arrival_ms: unix_ms(record.arrival),
+        metadata: braid_pipeline::metadata::to_json(&record.metadata),
         key: record.partition_key,
         data: record.data.into(),
     };

@@ -131,6 +131,7 @@ impl Kind {
     pub fn level(&self, spec: &[u8]) -> Level {
         match self.name {
             Query::KIND => Query::decode(spec).unwrap_or_default().level(),
+            Alert::KIND if Alert::decode(spec).is_ok_and(|alert| alert.sees_metadata) => Level::MIRRORS,
             Alert::KIND => Level::ALERTS,
             Mirror::KIND => Level::MIRRORS,
             Source::KIND => Source::decode(spec).unwrap_or_default().level(),

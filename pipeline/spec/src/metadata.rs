@@ -32,6 +32,11 @@ pub fn to_json(metadata: &Metadata) -> BTreeMap<String, Value> {
     keys
 }
 
+/// The headers as SQL and jq see them: an object with each name's last value, as text.
+pub fn header_map(metadata: &Metadata) -> Value {
+    Value::from_iter(metadata.headers().map(|(name, value)| (name, String::from_utf8_lossy(value))))
+}
+
 /// Reads the keys of [`to_json`] among others. `None` if they are malformed.
 pub fn from_json(keys: &BTreeMap<String, Value>) -> Option<Metadata> {
     let mut metadata = Metadata::builder();

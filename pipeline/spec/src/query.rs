@@ -82,7 +82,9 @@ impl Query {
     pub(crate) fn level(&self) -> Level {
         let has_types = self.declared.is_some() || columns(&self.schema).is_ok_and(|given| given.has_decimal_or_map());
         let is_new = |window: &Window| window.keeps_history() || !window.time_zone.is_empty();
-        if self.window.as_ref().is_some_and(|window| !window.calendar.is_empty()) {
+        if self.sees_metadata {
+            Level::MIRRORS
+        } else if self.window.as_ref().is_some_and(|window| !window.calendar.is_empty()) {
             Level::ALERTS
         } else if has_types || self.joined.is_some() || !self.references.is_empty() || self.replay_until_ms > 0 {
             Level::DOCUMENTS

@@ -1,6 +1,9 @@
 //! What `braid` and the console exchange with the `braid-worker` of their own version, to try a spec on sample records.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::Transition;
 
@@ -24,6 +27,8 @@ pub struct Sample {
     pub arrival_ms: u64,
     pub key: String,
     pub data: Vec<u8>,
+    /// As [`metadata::to_json`](crate::metadata::to_json) gives it.
+    pub metadata: BTreeMap<String, Value>,
 }
 
 #[derive(Default, Serialize, Deserialize)]

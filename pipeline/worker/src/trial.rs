@@ -2,9 +2,9 @@
 
 use std::io::{self, Read};
 
-use braid_client::Client;
+use braid_client::{Client, Metadata};
 use braid_pipeline::trial::{Outcome, SHOWN_MAX, Trial};
-use braid_pipeline::{Delivery, Spec};
+use braid_pipeline::{Delivery, Spec, metadata};
 use braid_runner::transforms::{decode, split};
 use bytes::Bytes;
 use serde_json::json;
@@ -53,28 +53,33 @@ pub async fn run(command: Command) -> Result<(), Stall> {
     Ok(())
 }
 
+type Row = (Bytes, Metadata);
+
 /// The steps up to jq.
 async fn delivery(trial: Trial) -> Result<Outcome, Stall> {
-    let (spec, mut outcome, mut rows) = (Delivery::from_bytes(&trial.spec)?, Outcome::default(), Vec::<Bytes>::new());
+    let (spec, mut outcome, mut rows) = (Delivery::from_bytes(&trial.spec)?, Outcome::default(), Vec::<Row>::new());
     let (decoder, splitter) = (decode::decoder(&spec)?, split::Splitter::new(&spec)?);
-    for record in trial.samples.into_iter().flatten().map(|sample| Bytes::from(sample.data)) {
+    for sample in trial.samples.into_iter().flatten() {
+        let (record, metadata) = (Bytes::from(sample.data), metadata::from_json(&sample.metadata).unwrap_or_default());
         for part in splitter.as_ref().map_or_else(|| vec![record.clone()], |splitter| splitter.parts(&record)) {
             match decoder.as_ref().map_or(Ok(Some(part.clone())), |decoder| decode::part(decoder, &part)) {
-                Ok(row) => rows.extend(row),
+                Ok(row) => rows.extend(row.map(|data| (data, metadata.clone()))),
                 Err(reason) => outcome.failures.push(reason),
             }
         }
     }
     if !spec.jq.is_empty() {
         let inputs = std::mem::take(&mut rows);
-        let take = |_: &Bytes, outputs: Result<Vec<Bytes>, String>| match outputs {
-            Ok(outputs) => rows.extend(outputs.into_iter().take(SHOWN_MAX - rows.len())),
+        let take = |(_, metadata): &Row, outputs: Result<Vec<Bytes>, String>| match outputs {
+            Ok(outputs) => {
+                rows.extend(outputs.into_iter().take(SHOWN_MAX - rows.len()).map(|data| (data, metadata.clone())));
+            }
             Err(reason) => outcome.failures.push(reason),
         };
-        Jq::new(&spec.jq, false, 1).run(&inputs, |row| row, take).await?;
+        Jq::new(&spec.jq, false, 1).run(&inputs, |(data, metadata)| (data, metadata.view()), take).await?;
     }
     outcome.warnings.extend(spec.transform.map(|_| "the preview does not run the delivery's function".to_owned()));
-    outcome.rows = rows.iter().take(SHOWN_MAX).map(|row| String::from_utf8_lossy(row).into()).collect();
+    outcome.rows = rows.iter().take(SHOWN_MAX).map(|(data, _)| String::from_utf8_lossy(data).into()).collect();
     outcome.failures.truncate(SHOWN_MAX);
     Ok(outcome)
 }

@@ -77,6 +77,7 @@ impl Alert {
             window: self.window_ms.map(window),
             schema: self.schema.clone(),
             declared: self.declared.clone(),
+            sees_metadata: self.sees_metadata,
             ..Query::default()
         }
     }

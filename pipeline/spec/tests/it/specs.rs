@@ -203,6 +203,7 @@ fn lookbacks_sessions_zones_and_ends_keep_their_bytes_and_need_their_level() {
         (per_minute(|window| window.lookback = true), Ok(12)),
         (per_minute(|window| window.time_zone = "Asia/Kolkata".into()), Ok(12)),
         (Query { backfill: true, start_ms: Some(0), ..per_minute(|_| ()) }, Ok(12)),
+        (Query { sees_metadata: true, ..per_minute(|_| ()) }, Ok(22)),
         (Query { backfill: true, ..per_minute(|_| ()) }, Err("end_ms")),
         (Query { end_ms: Some(7), ..per_minute(|_| ()) }, Err("end_ms")),
         (per_minute(|window| window.time_zone = "Mars".into()), Err("time_zone")),

@@ -74,7 +74,7 @@ impl Transforms {
     pub async fn check(&self) -> Result<(), Stall> {
         self.table_filter.as_ref().map_or(Ok(()), TableFilter::check)?;
         for jq in self.jq.iter().chain(&self.partition_query) {
-            jq.run::<Row>(&[], |row| &row.data, |_, _| {}).await?;
+            jq.run::<Row>(&[], |row| (&row.data, row.metadata.view()), |_, _| {}).await?;
         }
         match &self.function {
             Some(function) => function.check().await,
@@ -96,7 +96,7 @@ impl Transforms {
             let records: Vec<&[Row]> = rows.chunk_by(are_siblings).collect();
             let mut take = |rows: &&[Row], outputs| result.keep_outputs(rows, self.jq_digest, outputs);
             match &self.jq {
-                Some(jq) => jq.run(&records, |rows| &rows[0].data, take).await?,
+                Some(jq) => jq.run(&records, |rows| (&rows[0].data, rows[0].metadata.view()), take).await?,
                 // The program was removed after some of its outputs had failed.
                 None => records.iter().for_each(|rows| take(rows, Ok(vec![rows[0].data.clone()]))),
             }
@@ -106,7 +106,8 @@ impl Transforms {
         }
         if let Some(query) = &self.partition_query {
             let rows = result.next_step(self.output_bytes_max);
-            query.run(&rows, |row| &row.data, |row, outputs| result.keep_partitioned(row, outputs)).await?;
+            let keep = |row: &Row, outputs| result.keep_partitioned(row, outputs);
+            query.run(&rows, |row| (&row.data, row.metadata.view()), keep).await?;
         }
         Ok(result)
     }

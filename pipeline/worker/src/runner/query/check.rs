@@ -6,10 +6,10 @@ use braid_pipeline::trial::{Outcome, SHOWN_MAX, Sample, Trial};
 use braid_pipeline::{Message, Query, QueryProgress, QueryShard, ReferenceMark, Spec};
 use braid_schema::{Proposal, Scalar, Schema, Type, quote};
 
-use super::columns::Columns;
+use super::columns::{Columns, metadata_names};
 use super::engine::{self, Engine};
 use super::plan;
-use super::record::Input;
+use super::record::{self, Input};
 use super::references::Reference;
 use super::state::{Closing, State};
 use crate::config::QueryLimits;
@@ -35,7 +35,14 @@ pub async fn tables(trial: Trial) -> Result<Vec<String>, Stall> {
 
 /// A query passes text on as it is, where `braid sql` sees a timestamp. If the SQL needs one, the field gets that type.
 pub async fn run(trial: Trial) -> Result<Outcome, Stall> {
-    let spec = Query::from_bytes(&trial.spec)?;
+    let mut spec = Query::from_bytes(&trial.spec)?;
+    if means_metadata(&spec, &trial) {
+        let with_metadata = Query { sees_metadata: true, ..spec.clone() };
+        // If its types don't fit, the SQL means a field that no sample has.
+        if attempt(&with_metadata, &trial).await.is_ok() {
+            spec = with_metadata;
+        }
+    }
     let first = attempt(&spec, &trial).await;
     if !matches!(first, Ok((_, true))) {
         let all = time_fields(&spec, &trial);
@@ -105,15 +112,31 @@ fn field_names(columns: &Columns) -> Vec<String> {
 fn inputs(trial: &Trial) -> Vec<Input> {
     let mut inputs = Vec::<Input>::new();
     for (samples, base) in trial.samples.iter().zip([0, QueryShard::SECOND_STREAM]) {
-        for Sample { sequence_number, arrival_ms, key, data } in samples.iter().cloned() {
+        for Sample { sequence_number, arrival_ms, key, data, metadata } in samples.iter().cloned() {
             let Ok(mut number) = SequenceNumber::parse(&sequence_number) else { continue };
             number.shard_index += base;
             let sub_sequence =
                 inputs.last().filter(|last| last.number == number).map_or(0, |last| last.sub_sequence + 1);
-            inputs.push(Input { number, sub_sequence, arrival_ms, key, data: data.into(), lost_before: 0 });
+            let metadata = braid_pipeline::metadata::from_json(&metadata).unwrap_or_default();
+            inputs.push(Input { number, sub_sequence, arrival_ms, key, data: data.into(), metadata, lost_before: 0 });
         }
     }
     inputs
+}
+
+/// Whether the query names a column of the metadata, and neither a schema nor a sample has a field of that name.
+fn means_metadata(spec: &Query, trial: &Trial) -> bool {
+    let inputs = spec.inputs();
+    let is_named = |name: &str| {
+        let mut words = spec.sql.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        words.any(|word| word.eq_ignore_ascii_case(name)) || inputs.iter().any(|input| input.time_field == name)
+    };
+    let is_field = |name: &str| {
+        let is_given = |input| engine::given_types(input).is_ok_and(|(given, _)| given.position(name).is_some());
+        let mut objects = trial.samples.iter().flatten().filter_map(|sample| record::parse(&sample.data).ok());
+        inputs.iter().any(is_given) || objects.any(|object| object.contains_key(name))
+    };
+    metadata_names().any(|name| is_named(name) && !is_field(name))
 }
 
 /// The fields without a given type that hold times and occur in the SQL, each with its stream's index.

@@ -10,12 +10,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use braid_duckdb::ordered_values;
+use braid_pipeline::metadata::header_map;
 use braid_schema::widen::{Mode, fit_member, position};
 use braid_schema::{Decoder, Field, Scalar, Schema, Type, check_name};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::record::{self, Input, MISFIT, Object, Refusal, in_stream};
+use super::record::{self, Input, MISFIT, Object, PRODUCER_TIME, Refusal, in_stream};
 use super::statement::Reads;
 use super::warnings::Warnings;
 
@@ -33,6 +34,11 @@ const ATTRIBUTES: [Attribute; 7] = [
     ("_time", "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
     (ROWTIME, "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
     ("_data", "VARCHAR", |input, _| json!(String::from_utf8_lossy(&input.data))),
+];
+/// Released versions gave these names to fields, so only a spec that asks for them has them.
+const METADATA: [Attribute; 2] = [
+    ("_headers", "MAP(VARCHAR, VARCHAR)", |input, _| header_map(&input.metadata)),
+    (PRODUCER_TIME, "TIMESTAMPTZ", |input, _| input.producer_time_ms().map_or(Value::Null, time)),
 ];
 /// The engine adds these, if the query has windows.
 pub const WINDOW_COLUMNS: [&str; 2] = ["window_start", "window_end"];
@@ -52,6 +58,12 @@ pub struct Columns {
     /// The table of the joined stream.
     pub joined: Option<Box<Columns>>,
     has_older_joins: bool,
+    /// Whether `_producer_time` means the producer's time, and not a field.
+    pub has_producer_time: bool,
+}
+
+pub fn metadata_names() -> impl Iterator<Item = &'static str> {
+    METADATA.iter().map(|(name, ..)| *name)
 }
 
 impl Columns {
@@ -71,6 +83,7 @@ impl Columns {
             decoder: None,
             joined: None,
             has_older_joins: false,
+            has_producer_time: false,
         };
         let hidden = columns.reads.mistaken.iter().copied().filter(|name| columns.has(name)).collect();
         columns.warnings.watch_hidden(hidden);
@@ -116,6 +129,19 @@ impl Columns {
     pub fn reserve(mut self, name: Option<&'static str>) -> Columns {
         self.taken.extend(name);
         self
+    }
+
+    /// Adds the columns for headers and the producer's time. A field that is known already keeps its name.
+    pub fn add_metadata(&mut self) {
+        self.has_producer_time = !self.has_field(PRODUCER_TIME);
+        for attribute @ (name, ..) in METADATA {
+            if self.reads.names(name) && !self.has_field(name) {
+                self.attributes.push(attribute);
+                self.taken.push(name);
+                self.warnings.watch_hidden(vec![name]);
+            }
+        }
+        self.watch_ordered();
     }
 
     /// Also refuses a record for a field that the SQL only passes on.

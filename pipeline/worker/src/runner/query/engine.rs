@@ -85,6 +85,9 @@ impl Engine {
             let mut columns =
                 Columns::new(reads.clone(), has_windows, given, inferred.get(index).cloned().unwrap_or_default());
             columns.decoder = decoder;
+            if self.spec.sees_metadata {
+                columns.add_metadata();
+            }
             Ok::<_, Stall>(columns.reserve(self.plan.hidden_column()))
         };
         let mut columns = table(&self.reads, 0)?;

@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::{Client, Producer, ProducerOptions, PutRecord, ShardId};
-use braid_pipeline::Failure;
+use braid_pipeline::{Failure, metadata};
 use braid_stream::limits::MIB;
 
 use super::record::{Input, NO_DATA, Refusal, in_stream};
@@ -101,6 +101,7 @@ pub fn failure_record(uid: &str, step: u64, input: Input, Refusal { code, messag
         sub_sequence_number: input.sub_sequence,
         partition_key: input.key,
         raw_data: (code != NO_DATA).then(|| BASE64_STANDARD.encode(&input.data)),
+        details: metadata::to_json(&input.metadata),
         ..Failure::default()
     }
 }

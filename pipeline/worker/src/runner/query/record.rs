@@ -1,9 +1,9 @@
 //! A source record as a query sees it: its JSON, its event time, and why it may be refused.
 
-use braid_client::{Record, SequenceNumber};
+use braid_client::{Metadata, Record, SequenceNumber};
 use braid_duckdb::non_finite_to_null;
 use braid_env::time::unix_ms;
-use braid_pipeline::{Failure, QueryShard};
+use braid_pipeline::{Failure, QueryShard, metadata};
 use braid_schema::time::instant;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -15,6 +15,9 @@ pub const LATE: &str = "Late";
 pub const NO_DATA: &str = "NoData";
 pub const MISFIT: &str = "TypeMismatch";
 
+/// As a column and as a time field.
+pub const PRODUCER_TIME: &str = "_producer_time";
+
 pub type Object = Map<String, Value>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,6 +28,7 @@ pub struct Input {
     pub arrival_ms: u64,
     pub key: String,
     pub data: Bytes,
+    pub metadata: Metadata,
     /// The number of records right before it whose loss is accepted.
     pub lost_before: u64,
 }
@@ -44,6 +48,7 @@ impl From<Record> for Input {
             arrival_ms: unix_ms(record.arrival),
             key: record.partition_key,
             data: record.data,
+            metadata: record.metadata,
             lost_before: 0,
         }
     }
@@ -57,10 +62,15 @@ impl Input {
         let refusal = data
             .is_none()
             .then(|| Refusal { code: NO_DATA, message: "the record is too large for a replay: put it again".into() });
+        let metadata = metadata::from_json(&failure.details).unwrap_or_default();
         let Failure { sub_sequence_number: sub_sequence, arrival_timestamp: arrival_ms, partition_key: key, .. } =
             failure;
         let data = data.unwrap_or_default().into();
-        Some((Input { number, sub_sequence, arrival_ms, key, data, lost_before: 0 }, refusal))
+        Some((Input { number, sub_sequence, arrival_ms, key, data, metadata, lost_before: 0 }, refusal))
+    }
+
+    pub fn producer_time_ms(&self) -> Option<i64> {
+        self.metadata.producer_time_ms().map(|time_ms| i64::try_from(time_ms).unwrap_or(i64::MAX))
     }
 }
 
@@ -91,6 +101,12 @@ impl Refusal {
             message: format!("its time is {time}, but it arrived at {arrival}: check the sender's clock"),
         }
     }
+}
+
+/// The event time of a query whose time field is [`PRODUCER_TIME`].
+pub fn producer_time_ms(input: &Input) -> Result<i64, Refusal> {
+    let lacking = || Refusal { code: "NoTime", message: "its producer has given the record no time".into() };
+    input.producer_time_ms().ok_or_else(lacking)
 }
 
 /// Python's bare `NaN` and `Infinity` are null.

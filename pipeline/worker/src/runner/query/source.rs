@@ -308,7 +308,7 @@ impl Reader {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.buffer.iter().map(|input| input.data.len() + size_of::<Input>()).sum()
+        self.buffer.iter().map(|input| input.data.len() + input.metadata.as_bytes().len() + size_of::<Input>()).sum()
     }
 
     /// `None`: the stream has forgotten the shard.

@@ -16,7 +16,7 @@ use jiff::tz::TimeZone;
 use super::columns::Columns;
 use super::history::{History, Purpose};
 use super::lookback::EMIT_COLUMN;
-use super::record::{self, Input, Object, Refusal, is_second};
+use super::record::{self, Input, Object, PRODUCER_TIME, Refusal, is_second};
 use super::store::{NewRow, Store};
 use super::watermark::Watermark;
 use super::windows::{Table, Windows};
@@ -313,6 +313,7 @@ impl State {
     fn admit(&mut self, input: &Input, batch: &mut Table, is_restored: bool) -> Result<bool, Refusal> {
         let Some((object, misfit)) = self.parse(input)? else { return Ok(false) };
         let (arrival_ms, shard) = (input.arrival_ms as i64, input.number.shard_index);
+        let has_producer_time = self.columns.for_shard(shard).has_producer_time;
         let line =
             |object, time_ms| misfit.map_or_else(|| self.columns.for_shard(shard).line(input, object, time_ms), Err);
         let Some((windows, watermark)) = &mut self.windows else {
@@ -320,9 +321,11 @@ impl State {
             return Ok(true);
         };
         let time_field = &self.time_fields[usize::from(is_second(shard))];
+        let is_by_producer_time = has_producer_time && time_field == PRODUCER_TIME;
         let time_ms = match &self.zone {
             _ if time_field.is_empty() => arrival_ms,
             _ if self.rules < 2 => record::older_time_ms(&object, time_field)?,
+            _ if is_by_producer_time => record::producer_time_ms(input)?,
             Some(zone) => record::local_time_ms(&object, time_field, zone)?,
             None => record::time_ms(&object, time_field)?,
         };

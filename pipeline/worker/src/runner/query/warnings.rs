@@ -9,6 +9,7 @@ use braid_duckdb::{Origin, TextTally};
 use braid_schema::{Field, Scalar, Type};
 use serde_json::Value;
 
+use super::columns::WINDOW_COLUMNS;
 use super::record::Object;
 use crate::stall::one_line;
 
@@ -20,7 +21,7 @@ const UNSEEN: &str = "no record has had a value for ";
 #[derive(Default)]
 pub struct Warnings {
     ordered: BTreeMap<Origin, TextTally>,
-    /// The window's columns that the SQL may take for fields, until a record has such a field.
+    /// The columns that the SQL may take for fields, until a record has such a field.
     hidden: Vec<&'static str>,
     /// These stay until the SQL changes, as the results that they are about stay in the output stream.
     lasting: BTreeSet<String>,
@@ -39,7 +40,7 @@ impl Warnings {
     }
 
     pub fn watch_hidden(&mut self, columns: Vec<&'static str>) {
-        self.hidden = columns;
+        self.hidden.extend(columns);
     }
 
     pub fn watch(&mut self, ordered: BTreeSet<Origin>) {
@@ -75,6 +76,12 @@ impl Warnings {
 }
 
 fn hidden(column: &str) -> String {
+    if !WINDOW_COLUMNS.contains(&column) {
+        return format!(
+            "{column} is what the producer has sent beside the data, and hides the records' field: for the field, declare \
+             its type with --schema, or write _data->>'{column}'"
+        );
+    }
     format!(
         "{column} is that of the query's own window, and hides the records' field: for the field, write _time if it is \
          the --time-field, or else _data->>'{column}'"

@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 
 use super::evaluator::Evaluator;
 use super::library::Library;
-use super::{DONE, FAILED, OUTPUT};
+use super::{DONE, FAILED, OUTPUT, prelude};
 use crate::stall::printable;
 
 pub const SECONDS_MAX: u64 = 5;
@@ -36,8 +36,9 @@ pub fn serve(library: &Path, raw_strings: bool) -> io::Result<()> {
     let busy_ticks = watchdog();
     reply(&mut stdout, Ok(Vec::new()))?;
 
-    let program = receive(&mut stdin)?;
-    let compile = || Evaluator::compile(&library, &String::from_utf8_lossy(&program), raw_strings);
+    let program = String::from_utf8_lossy_owned(receive(&mut stdin)?);
+    let reads_metadata = prelude::reads_metadata(&program);
+    let compile = || Evaluator::compile(&library, &program, raw_strings);
     let mut evaluator = match watched(&busy_ticks, compile) {
         Ok(evaluator) => evaluator,
         Err(message) => return reply(&mut stdout, Err(message)),
@@ -45,7 +46,8 @@ pub fn serve(library: &Path, raw_strings: bool) -> io::Result<()> {
     reply(&mut stdout, Ok(Vec::new()))?;
     loop {
         let record = receive(&mut stdin)?;
-        reply(&mut stdout, watched(&busy_ticks, || evaluator.evaluate(&record)))?;
+        let variables = reads_metadata.then(|| receive(&mut stdin)).transpose()?;
+        reply(&mut stdout, watched(&busy_ticks, || evaluator.evaluate(&record, variables.as_deref())))?;
     }
 }
 

@@ -29,11 +29,14 @@ impl<'a> Evaluator<'a> {
         Ok(Evaluator { library, program, raw_strings })
     }
 
-    pub fn evaluate(&mut self, record: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    pub fn evaluate(&mut self, record: &[u8], variables: Option<&[u8]>) -> Result<Vec<Vec<u8>>, String> {
         let malformed = serde_json::from_slice::<&RawValue>(record).err().map(|error| error.to_string());
         let input = self.library.parse(record);
         let input = input.map_err(|error| format!("the record is not JSON: {}", malformed.clone().unwrap_or(error)))?;
-        self.program.start(input);
+        self.program.start(match variables {
+            Some(variables) => input.pair(self.library.parse(variables)?),
+            None => input,
+        });
         let (mut outputs, mut bytes) = (Vec::new(), 0);
         while let Some(value) = self.program.next_output()? {
             let output = if self.raw_strings { value.into_text() } else { value.into_json() };

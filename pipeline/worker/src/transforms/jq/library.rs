@@ -48,6 +48,8 @@ functions! {
     jq_halted(State) -> c_int;
     jv_parse_sized(*const c_char, c_int) -> Jv;
     jv_dump_string(Jv, c_int) -> Jv;
+    jv_array() -> Jv;
+    jv_array_append(Jv, Jv) -> Jv;
     jv_copy(Jv) -> Jv;
     jv_free(Jv);
     jv_get_kind(Jv) -> c_int;
@@ -155,6 +157,16 @@ impl<'a> Program<'a> {
 }
 
 impl<'a> Value<'a> {
+    /// An array of the two.
+    pub fn pair(self, second: Value<'a>) -> Value<'a> {
+        let library = self.library;
+        // SAFETY: the function gets an array, and takes over both references.
+        let append = |array, value: Value<'_>| unsafe { (library.jv_array_append)(array, value.release()) };
+        // SAFETY: it has no requirements.
+        let empty = unsafe { (library.jv_array)() };
+        library.own(append(append(empty, self), second))
+    }
+
     /// Compact, as with `jq -c`.
     pub fn into_json(self) -> Vec<u8> {
         let library = self.library;

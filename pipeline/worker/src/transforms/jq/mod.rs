@@ -1,8 +1,9 @@
 //! Runs a user's jq program in child processes, where it can loop, recurse or allocate without hurting the worker.
 //!
-//! The worker sends the program, then the records, each after its length. The child replies once it has loaded libjq,
-//! and then to each of these: with any number of `OUTPUT` frames, then `DONE` or `FAILED`. A frame is a tag, a length
-//! and that many bytes.
+//! The worker sends the program, then the records, each after its length. A program that names a variable of the
+//! record's metadata gets that in a frame of its own, after each record. The child replies once it has loaded libjq, and
+//! then to the program and to each record: with any number of `OUTPUT` frames, then `DONE` or `FAILED`. Such a frame is
+//! a tag, a length and that many bytes.
 
 pub mod child;
 mod evaluator;
@@ -17,6 +18,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Mutex;
 
+use braid_stream::metadata::MetadataRef;
 use bytes::Bytes;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
@@ -32,6 +34,9 @@ const FAILED: u8 = 2;
 /// A record's outputs, or why it has none.
 pub type Outputs = Result<Vec<Bytes>, String>;
 
+/// An item's data and metadata.
+pub type Record<T> = fn(&T) -> (&[u8], MetadataRef<'_>);
+
 pub struct Jq {
     program: String,
     /// Strings come out without quotes, as with `jq -r`.
@@ -44,6 +49,7 @@ struct Process {
     child: Child,
     stdin: BufWriter<ChildStdin>,
     stdout: BufReader<ChildStdout>,
+    reads_metadata: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +78,7 @@ impl Jq {
     pub async fn run<T>(
         &self,
         mut items: &[T],
-        record: fn(&T) -> &[u8],
+        record: Record<T>,
         mut take: impl FnMut(&T, Outputs),
     ) -> Result<(), Stall> {
         let _turn = self.processes.acquire().await;
@@ -113,16 +119,20 @@ impl Jq {
             return Err(StartError::Program(format!("compiling the program exceeds jq's limits: {}", limits())));
         }
         compiled?.map_err(StartError::Program)?;
-        Ok(Process { child, stdin, stdout })
+        Ok(Process { child, stdin, stdout, reads_metadata: prelude::reads_metadata(&self.program) })
     }
 }
 
 impl Process {
     /// Returns the number of items that the child has finished. If that is not all, it has died on the next one.
-    async fn exchange<T>(&mut self, items: &[T], record: fn(&T) -> &[u8], take: &mut impl FnMut(&T, Outputs)) -> usize {
+    async fn exchange<T>(&mut self, items: &[T], record: Record<T>, take: &mut impl FnMut(&T, Outputs)) -> usize {
         let sending = async {
             for item in items {
-                send(&mut self.stdin, record(item)).await?;
+                let (data, metadata) = record(item);
+                send(&mut self.stdin, data).await?;
+                if self.reads_metadata {
+                    send(&mut self.stdin, prelude::variables(&metadata.to_metadata()).as_bytes()).await?;
+                }
             }
             self.stdin.flush().await
         };

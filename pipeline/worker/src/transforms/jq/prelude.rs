@@ -1,5 +1,9 @@
 //! The definitions that precede a user's program.
 
+use braid_pipeline::metadata::header_map;
+use braid_stream::metadata::Metadata;
+use serde_json::json;
+
 /// After a definition, `import` and `include` are syntax errors.
 const RESTRICTIONS: &str =
     r#"def modulemeta: error("modules can't be imported"); def input: error("No more inputs"); "#;
@@ -32,8 +36,21 @@ const FROMDATE: &str = r#"def fromdateiso8601: . as $text | try fromdate catch (
             - (.sign + "1" | tonumber) * ((.hours // 0 | tonumber) * 3600 + (.minutes // 0 | tonumber) * 60));
     def fromdate: fromdateiso8601;"#;
 
+/// The input of a program that reads metadata is a pair of the record and its [`variables`].
+const BINDINGS: &str = ".[1] as [$headers, $producer_time_ms] | .[0] | ";
+
+pub fn reads_metadata(program: &str) -> bool {
+    program.contains("$headers") || program.contains("$producer_time_ms")
+}
+
+pub fn variables(metadata: &Metadata) -> String {
+    json!([header_map(metadata), metadata.producer_time_ms()]).to_string()
+}
+
 /// It has no line break, so the program's lines keep their numbers.
 pub fn for_program(program: &str) -> String {
     let used = EXTENSIONS.iter().filter(|(word, _)| program.contains(word));
-    used.fold(RESTRICTIONS.to_owned(), |prelude, (_, definition)| prelude + &definition.replace('\n', "") + " ")
+    let definitions =
+        used.fold(RESTRICTIONS.to_owned(), |prelude, (_, definition)| prelude + &definition.replace('\n', "") + " ");
+    if reads_metadata(program) { definitions + BINDINGS } else { definitions }
 }

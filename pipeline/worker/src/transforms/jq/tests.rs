@@ -14,7 +14,9 @@ const RECORD: &str = r#"{"u": 50, "n": -7, "price": 19.99, "ms": 1772025600000, 
 async fn run(program: &str, record: impl AsRef<[u8]>) -> Result<String, String> {
     let mut result = None;
     let jq = Jq::new(program, false, 1);
-    jq.run(&[record.as_ref()], |record| record, |_, outputs| result = Some(outputs)).await.expect(program);
+    jq.run(&[record.as_ref()], |record| (record, MetadataRef::default()), |_, outputs| result = Some(outputs))
+        .await
+        .expect(program);
     result.unwrap().map(|outputs| String::from_utf8(outputs.join(&b'\n')).unwrap())
 }
 
@@ -101,7 +103,13 @@ async fn a_program_reaches_no_file_no_other_record_and_not_the_framing() {
         else "\u0001\u0000\u0000\u0000\u0000" | debug | stderr end"#;
     let mut results = Vec::new();
     let jq = Jq::new(program, true, 1);
-    jq.run(&["0", "1", "2", "3", "4"], |record| record.as_bytes(), |_, outputs| results.push(outputs)).await.unwrap();
+    jq.run(
+        &["0", "1", "2", "3", "4"],
+        |record| (record.as_bytes(), MetadataRef::default()),
+        |_, outputs| results.push(outputs),
+    )
+    .await
+    .unwrap();
     let (output, error) = (|text: &'static str| Ok(vec![Bytes::from(text)]), |text: &str| Err(text.to_owned()));
     let expected = [
         output("[{},{},null,[]]"),

@@ -219,3 +219,19 @@ async fn each_output_keeps_its_records_headers_also_through_a_replay() {
     outcome.replay(".[] | ascii_downcase", false).await;
     assert_eq!(Vec::from_iter(outcome.stored.iter().map(|row| &row.metadata)), [&metadata; 2]);
 }
+
+#[tokio::test]
+async fn jq_reads_headers_and_the_producers_time() {
+    let metadata = braid_client::Metadata::builder().header("a", "x").header("a", [0xff]).producer_time_ms(5);
+    let mut rows = testing::batch(0, [r#"{"n":1}"#, r#"{"n":2}"#]).rows;
+    rows[0].metadata = metadata.build().unwrap();
+    let outputs = async |program: &str| {
+        let output = jq(program).apply(rows.clone()).await.unwrap();
+        Vec::from_iter(output.rows.iter().map(|row| String::from_utf8_lossy(&row.data).into_owned()))
+    };
+    assert_eq!(
+        outputs("def sent: $producer_time_ms; .a = $headers.a | .sent = sent").await,
+        ["{\"n\":1,\"a\":\"\u{fffd}\",\"sent\":5}", r#"{"n":2,"a":null,"sent":null}"#]
+    );
+    assert_eq!(outputs(".n as $headers | $headers").await, ["1", "2"], "a program's own variable comes first");
+}

@@ -37,7 +37,7 @@ pub async fn check(trial: Trial) -> Result<Outcome, Stall> {
     }
     outcome.fields.retain(|field| !["_arrival", "_sequence_number"].contains(&field.as_str()));
     outcome.columns = None;
-    spec.schema = query.schema;
+    (spec.schema, spec.sees_metadata) = (query.schema, query.sees_metadata);
     outcome.spec = spec.encode_to_vec();
     Ok(outcome)
 }

@@ -3,6 +3,7 @@
 mod exactness;
 mod history;
 mod lookback;
+mod metadata;
 mod oracle;
 mod quoting;
 mod recovery;
@@ -10,7 +11,7 @@ mod sql;
 mod watermark;
 mod zones;
 
-use braid_client::SequenceNumber;
+use braid_client::{Metadata, SequenceNumber};
 use braid_pipeline::{Query, QueryProgress, Spec, Window};
 use braid_schema::Schema;
 use braid_stream::Offset;
@@ -62,5 +63,6 @@ fn input(shard: u32, offset: u64, arrival_ms: i64, key: &str, data: &str) -> Inp
     let arrival_ms = arrival_ms as u64;
     let number =
         SequenceNumber { created_s: 1, shard_index: shard, offset: Offset(offset), arrival_s: arrival_ms / 1_000 };
-    Input { number, sub_sequence: 0, arrival_ms, key: key.into(), data: data.to_owned().into(), lost_before: 0 }
+    let (key, data) = (key.into(), data.to_owned().into());
+    Input { number, sub_sequence: 0, arrival_ms, key, data, metadata: Metadata::default(), lost_before: 0 }
 }
