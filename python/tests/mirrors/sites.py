@@ -27,8 +27,8 @@ class Site(Cluster):
             self.flags.append(f"--cluster-key={directory / 'cluster.key'}")
         self.worker = None
         self._environment = {}
-        self._metrics = f"127.0.0.1:{free_port()}"
-        settings = f'hosts = ["127.0.0.1"]\ndirectories = ["."]\nmetrics_listen = "{self._metrics}"\n{worker_settings}'
+        self.worker_metrics = f"127.0.0.1:{free_port()}"
+        settings = f'hosts = ["127.0.0.1"]\ndirectories = ["."]\nmetrics_listen = "{self.worker_metrics}"\n{worker_settings}'
         (directory / "worker.toml").write_text(settings)
 
     def __enter__(self):
@@ -126,7 +126,7 @@ class Site(Cluster):
 
     def metric(self, series):
         """One of the worker's."""
-        with urllib.request.urlopen(f"http://{self._metrics}/metrics") as response:
+        with urllib.request.urlopen(f"http://{self.worker_metrics}/metrics") as response:
             lines = response.read().decode().splitlines()
         return next((float(line.split()[-1]) for line in lines if line.startswith(series + " ")), None)
 

@@ -174,6 +174,20 @@ def test_an_unreachable_source_is_a_growing_lag_and_is_not_slowed(second, link, 
     wait_for("the lag grows without a worker", lambda: second.status("dr")["lag_seconds"] > 5)
 
 
+def test_a_slow_second_site_holds_up_no_writer_and_no_reader(second, link, orders, mirror):
+    wait_for("the mirror runs", lambda: second.status("dr")["complete_ms"])
+    link.bytes_per_second = 20_000
+    with orders.producer() as producer:
+        for number in range(1_000):
+            producer.put(str(number), random.randbytes(50_000))
+    assert count(orders) == 1_000
+    wait_for("the lag grows", lambda: second.status("dr")["lag_seconds"] > 5)
+    assert count(mirror) < 1_000
+
+    link.bytes_per_second = None
+    wait_until_mirrored(orders, mirror)
+
+
 def test_killed_workers_and_lost_responses_double_nothing(second, link, orders, mirror):
     for start in range(0, 6_000, 2_000):
         with link.down("responses"):

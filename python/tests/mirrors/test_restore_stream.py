@@ -1,8 +1,12 @@
 """One stream of a backup, into a running cluster."""
 
+from datetime import datetime, timezone
+
 import pytest
 from counting import assert_once_and_in_order, open_shards, reshard, stored, take, write
 from sites import Site, contents
+
+SENT = datetime(2026, 2, 25, 13, 20, tzinfo=timezone.utc)
 
 
 @pytest.fixture
@@ -63,8 +67,13 @@ def test_tiered_records_come_back_too(tmp_path, second):
     with Site(tmp_path / "tiered", flags=[f"--object-store={(tmp_path / 'bucket').as_uri()}"]) as first:
         orders = first.create("orders")
         write(orders, range(1_000))
+        with orders.producer() as producer:
+            producer.put("key", "traced", headers={"traceparent": "00-1-2-01"}, producer_time=SENT)
         first.evict(orders)
         write(orders, range(1_000, 2_000))
         first.run("backup", "create", tmp_path / "backup")
         second.run("backup", "restore-stream", tmp_path / "backup", "orders")
-        assert contents(second.stream("orders")) == contents(orders)
+        restored = contents(second.stream("orders"))
+        assert restored == contents(orders)
+        [traced] = [row for row in restored if row["headers"]]
+        assert (traced["headers"], traced["producer_time"]) == ([{"key": "traceparent", "value": b"00-1-2-01"}], SENT)

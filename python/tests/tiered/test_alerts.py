@@ -13,6 +13,7 @@ import pytest
 from braid.v1 import braid_pb2 as v1
 from cluster import free_port, wait_for
 from counting import write
+from mirrors.sites import Site
 from tiers import TieredCluster
 
 WATCH = Path(__file__).parents[3] / "packaging/watch"
@@ -24,7 +25,7 @@ def prometheus(directory, target):
     address = f"127.0.0.1:{free_port()}"
     config = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-        "rule_files": [str(WATCH / "alerts.yml")],
+        "rule_files": [str(WATCH / "alerts.yml"), str(WATCH / "worker-alerts.yml")],
         "scrape_configs": [{"job_name": "braid", "static_configs": [{"targets": [target]}]}],
     }
     (directory / "prometheus.yml").write_text(json.dumps(config))
@@ -110,3 +111,15 @@ def test_an_old_backup_a_missing_key_and_a_single_copy_raise_alerts(tmp_path):
         cluster.flags = flags[1:]
         cluster.add_node()
         wait_for("the single copy is reported", lambda: is_raised("BraidSingleCopy"))
+
+
+def test_a_mirror_without_its_source_raises_an_alert(tmp_path):
+    with Site(tmp_path / "first") as first, Site(tmp_path / "second") as second:
+        first.create("orders")
+        second.start_worker()
+        second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        with prometheus(tmp_path, second.worker_metrics) as query:
+            alert = 'ALERTS{alertname="BraidMirrorLagging",name="dr"}'
+            wait_for("all is well", lambda: query("braid_mirror_lag_seconds < 5") and not query(alert))
+            first.kill_all()
+            wait_for("the lag is reported", lambda: query(alert), 180)

@@ -4,10 +4,13 @@ use braid_stream::catalog::{CatalogError, ChangeMirror, MirrorChange, MirrorErro
 use braid_stream::catalog_command::SettingsTold;
 use braid_stream::command::SetSettings;
 use braid_stream::group::Refused;
-use braid_stream::mirror::{Identity, MirrorRefused};
+use braid_stream::limits::PRODUCERS_MAX;
+use braid_stream::mirror::{Identity, MirrorCommand, MirrorRefused};
+use braid_stream::producer::{Inherited, ProducerRefused};
 use braid_stream::*;
 
 use crate::cluster::Cluster;
+use crate::extents::{numbered, producer};
 
 const OTHER_SITE: Identity = Identity { cluster: ClusterId([9; 16]), stream: StreamId(1) };
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -99,6 +102,20 @@ fn a_mirrored_slice_needs_the_next_offset_and_a_time_between_the_last_one_and_no
     assert_eq!(site.append(mirrored(1, 4)), Err(Refused::Mirror(MirrorRefused::OutOfOrder)));
     assert_eq!(site.append(mirrored(1, NOW_MS + 3)), Err(Refused::Mirror(MirrorRefused::Ahead { by_ms: 3 })));
     assert_eq!(site.append(mirrored(1, NOW_MS)), Ok((1, NOW_MS)));
+}
+
+#[test]
+fn a_full_mirror_refuses_a_new_producers_slice_and_takes_a_known_ones() {
+    let mut site = Site::new();
+    site.fence(0).unwrap();
+    let known =
+        |nth| Inherited { producer: producer(&format!("p{nth}")), epoch: Epoch(1), last_ms: NOW_MS, areas: vec![] };
+    let adopt = MirrorCommand::AdoptProducers(site.stream, (0..PRODUCERS_MAX).map(known).collect());
+    assert_eq!(site.cluster.apply(site.group(), GroupCommand::Mirror(adopt)), Applied::Mirror(Ok(vec![])));
+
+    let of = |name| Terms { numbered: numbered(name, 1, 1).numbered, ..mirrored(0, 5) };
+    assert!(matches!(site.append(of("new")), Err(Refused::Producer(ProducerRefused::ShareUsed { .. }))));
+    assert_eq!(site.append(of("p0")), Ok((0, 5)));
 }
 
 #[test]
