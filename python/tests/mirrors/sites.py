@@ -28,8 +28,8 @@ class Site(Cluster):
         self.worker = None
         self._environment = {}
         self.worker_metrics = f"127.0.0.1:{free_port()}"
-        settings = f'hosts = ["127.0.0.1"]\ndirectories = ["."]\nmetrics_listen = "{self.worker_metrics}"\n{worker_settings}'
-        (directory / "worker.toml").write_text(settings)
+        settings = f'hosts = ["127.0.0.1"]\ndirectories = ["."]\nmetrics_listen = "{self.worker_metrics}"\n'
+        (directory / "worker.toml").write_text(settings + worker_settings)
 
     def __enter__(self):
         super().__enter__()

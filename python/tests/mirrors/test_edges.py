@@ -128,16 +128,18 @@ def test_an_outage_that_the_centre_may_have_forgotten_stops_the_delivery(first, 
     assert_once_and_in_order(stored(gathered), range(500))
 
 
-def test_an_edge_counts_the_records_that_expired_in_an_outage_and_goes_on(first, second, link):
+def test_an_edge_counts_the_records_that_expired_unsent_and_goes_on(first, second, link):
     gathered, orders = first.create("all"), second.create("orders", 1, retention=timedelta(hours=1))
     second.run(*forward(link))
     write(orders, range(100))
     wait_for("the edge has nothing left", lambda: count(gathered) == 100 and unsent(second) == 0)
-    with link.down():
-        write(orders, range(100, 200))
-        for site in (first, second):
-            site.restart_hours_later()
-        write(orders, range(200, 300))
+    second.run("delivery", "pause", "up")
+    write(orders, range(100, 200))
+    for site in (first, second):
+        site.restart_hours_later()
+    wait_for("the edge is trimmed", lambda: count(orders) == 0)
+    write(orders, range(200, 300))
+    second.run("delivery", "resume", "up")
     wait_for("the rest has arrived", lambda: count(gathered) >= 200)
     assert_once_and_in_order(stored(gathered), [*range(100), *range(200, 300)])
     wait_for("the doctor reports the loss", lambda: "100 records" in second.findings())

@@ -156,7 +156,7 @@ def test_a_switch_waits_for_a_group_that_needs_records_which_only_the_source_has
     orders.update(retention=timedelta(days=7))
     for site in (first, second):
         site.restart_hours_later()
-    wait_for("the copy is trimmed", lambda: second.json("shard", "list", "orders")[0]["records"] == 0)
+    wait_for("the copy is trimmed", lambda: count(mirror) == 0)
     second.run("mirror", "resume", "dr")
     wait_for("the mirror has caught up", lambda: second.status("dr")["lag_seconds"] < 5)
     assert "consumer group billing has yet to read" in second.refused("mirror", "promote", "dr")
@@ -181,11 +181,12 @@ def test_a_forced_promotion_names_the_groups_that_had_read_further(second, link,
     with orders.group("billing") as group:
         unread = 400
         while unread > 0:
-            unread -= len(group.poll(BOUND_S))
+            unread -= len(list(group.poll(BOUND_S)))
         group.commit()
     wait_for("the worker knows", lambda: second.status("dr")["readers_ahead"])
     link.cut()
-    assert second.json("mirror", "promote", "dr", "--force")["readers_ahead"] == ["consumer group billing"]
+    report = second.json("mirror", "promote", "dr", "--force")
+    assert report["readers_ahead"] == ["consumer group billing of stream orders"]
 
 
 def test_a_delivery_of_a_mirror_waits_for_the_promotion(second, orders, mirror):
