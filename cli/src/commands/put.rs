@@ -79,7 +79,7 @@ pub struct Args {
     headers: Vec<(String, String)>,
 
     /// The producer's time of every record, such as 2026-01-31T12:00:00Z or now. Needs feature level 21
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse_stored)]
     producer_time: Option<Moment>,
 
     /// Put all records together or none, and only if this is the sequence number of their shard's last record (or the

@@ -62,6 +62,14 @@ impl Moment {
         Ok(start)
     }
 
+    /// As [`Moment::parse`], but it refuses a time before 1970, which would be stored as another.
+    pub fn parse_stored(text: &str) -> Result<Moment, String> {
+        match Moment::parse(text)? {
+            Moment(0) => Err(format!("{text:?} is not after the start of 1970")),
+            moment => Ok(moment),
+        }
+    }
+
     pub fn unix_ms(self) -> u64 {
         self.0
     }
@@ -122,6 +130,12 @@ mod tests {
         assert!(parse_limit("0s").unwrap_err().contains("1ms"));
         assert_eq!(duration_text(Duration::from_secs(86_400)), "1d");
         assert_eq!(duration_text(Duration::from_millis(90_500)), "1m 30s");
+    }
+
+    #[test]
+    fn a_stored_time_is_not_moved_to_1970() {
+        assert!(Moment::parse_stored("1969-12-31T23:59:59Z").unwrap_err().contains("1970"));
+        assert_eq!(Moment::parse_stored("1970-01-01T00:00:01Z"), Ok(Moment(1_000)));
     }
 
     #[test]
