@@ -79,6 +79,9 @@ async fn delivery(trial: Trial) -> Result<Outcome, Stall> {
         Jq::new(&spec.jq, false, 1).run(&inputs, |(data, metadata)| (data, metadata.view()), take).await?;
     }
     outcome.warnings.extend(spec.transform.map(|_| "the preview does not run the delivery's function".to_owned()));
+    if !spec.partition_query.is_empty() {
+        outcome.warnings.push("the preview does not run the partition query".to_owned());
+    }
     outcome.rows = rows.iter().take(SHOWN_MAX).map(|(data, _)| String::from_utf8_lossy(data).into()).collect();
     outcome.failures.truncate(SHOWN_MAX);
     Ok(outcome)

@@ -124,7 +124,7 @@ fn inputs(trial: &Trial) -> Vec<Input> {
     inputs
 }
 
-/// Whether the query names a column of the metadata, and neither a schema nor a sample has a field of that name.
+/// Whether the query names a column of the metadata, and means it. Without metadata in any sample, a field of that name is meant.
 fn means_metadata(spec: &Query, trial: &Trial) -> bool {
     let inputs = spec.inputs();
     let is_named = |name: &str| {
@@ -136,7 +136,9 @@ fn means_metadata(spec: &Query, trial: &Trial) -> bool {
         let mut objects = trial.samples.iter().flatten().filter_map(|sample| record::parse(&sample.data).ok());
         inputs.iter().any(is_given) || objects.any(|object| object.contains_key(name))
     };
-    metadata_names().any(|name| is_named(name) && !is_field(name))
+    let has_metadata = trial.samples.iter().flatten().any(|sample| !sample.metadata.is_empty());
+    let named = Vec::from_iter(metadata_names().filter(|name| is_named(name)));
+    !named.is_empty() && (has_metadata || !named.into_iter().any(is_field))
 }
 
 /// The fields without a given type that hold times and occur in the SQL, each with its stream's index.

@@ -16,7 +16,7 @@ use braid_schema::{Decoder, Field, Scalar, Schema, Type, check_name};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::record::{self, Input, MISFIT, Object, PRODUCER_TIME, Refusal, in_stream};
+use super::record::{self, HEADERS, Input, MISFIT, Object, PRODUCER_TIME, Refusal, in_stream};
 use super::statement::Reads;
 use super::warnings::Warnings;
 
@@ -37,7 +37,7 @@ const ATTRIBUTES: [Attribute; 7] = [
 ];
 /// Released versions gave these names to fields, so only a spec that asks for them has them.
 const METADATA: [Attribute; 2] = [
-    ("_headers", "MAP(VARCHAR, VARCHAR)", |input, _| header_map(&input.metadata)),
+    (HEADERS, "MAP(VARCHAR, VARCHAR)", |input, _| header_map(&input.metadata)),
     (PRODUCER_TIME, "TIMESTAMPTZ", |input, _| input.producer_time_ms().map_or(Value::Null, time)),
 ];
 /// The engine adds these, if the query has windows.
@@ -58,8 +58,6 @@ pub struct Columns {
     /// The table of the joined stream.
     pub joined: Option<Box<Columns>>,
     has_older_joins: bool,
-    /// Whether `_producer_time` means the producer's time, and not a field.
-    pub has_producer_time: bool,
 }
 
 pub fn metadata_names() -> impl Iterator<Item = &'static str> {
@@ -83,7 +81,6 @@ impl Columns {
             decoder: None,
             joined: None,
             has_older_joins: false,
-            has_producer_time: false,
         };
         let hidden = columns.reads.mistaken.iter().copied().filter(|name| columns.has(name)).collect();
         columns.warnings.watch_hidden(hidden);
@@ -132,12 +129,16 @@ impl Columns {
     }
 
     /// Adds the columns for headers and the producer's time. A field that is known already keeps its name.
-    pub fn add_metadata(&mut self) {
-        self.has_producer_time = !self.has_field(PRODUCER_TIME);
-        for attribute @ (name, ..) in METADATA {
-            if self.reads.names(name) && !self.has_field(name) {
-                self.attributes.push(attribute);
-                self.taken.push(name);
+    pub fn add_metadata(&mut self, time_field: &str) {
+        for (name, sql_type, value) in METADATA {
+            if !self.reads.names(name) || self.has_field(name) {
+                continue;
+            }
+            self.taken.push(name);
+            if name == PRODUCER_TIME && time_field == name {
+                self.attributes.push((name, sql_type, |_, time_ms| time(time_ms)));
+            } else {
+                self.attributes.push((name, sql_type, value));
                 self.warnings.watch_hidden(vec![name]);
             }
         }

@@ -86,7 +86,7 @@ impl Engine {
                 Columns::new(reads.clone(), has_windows, given, inferred.get(index).cloned().unwrap_or_default());
             columns.decoder = decoder;
             if self.spec.sees_metadata {
-                columns.add_metadata();
+                columns.add_metadata(&inputs[index].time_field);
             }
             Ok::<_, Stall>(columns.reserve(self.plan.hidden_column()))
         };

@@ -15,6 +15,7 @@ pub const LATE: &str = "Late";
 pub const NO_DATA: &str = "NoData";
 pub const MISFIT: &str = "TypeMismatch";
 
+pub const HEADERS: &str = "_headers";
 /// As a column and as a time field.
 pub const PRODUCER_TIME: &str = "_producer_time";
 
@@ -103,12 +104,6 @@ impl Refusal {
     }
 }
 
-/// The event time of a query whose time field is [`PRODUCER_TIME`].
-pub fn producer_time_ms(input: &Input) -> Result<i64, Refusal> {
-    let lacking = || Refusal { code: "NoTime", message: "its producer has given the record no time".into() };
-    input.producer_time_ms().ok_or_else(lacking)
-}
-
 /// Python's bare `NaN` and `Infinity` are null.
 pub fn parse(data: &[u8]) -> Result<Object, Refusal> {
     parse_strictly(data).or_else(|refusal| match str::from_utf8(data).ok().and_then(non_finite_to_null) {
@@ -133,10 +128,15 @@ fn find<'a>(object: &'a Object, field: &str, code: &'static str) -> Result<&'a V
         let first = object.get(names.next()?)?;
         names.try_fold(first, |value, name| value.get(name))
     };
-    object
-        .get(field)
-        .or_else(nested)
-        .ok_or_else(|| Refusal { code, message: format!("the record has no field {field:?}") })
+    let lacking = || {
+        let detail = match field.split('.').next() {
+            Some(PRODUCER_TIME) if code == "NoTime" => ", and the query sees no producer's time for it",
+            Some(PRODUCER_TIME | HEADERS) => ", and its metadata can't serve as this field",
+            _ => "",
+        };
+        Refusal { code, message: format!("the record has no field {field:?}{detail}") }
+    };
+    object.get(field).or_else(nested).ok_or_else(lacking)
 }
 
 /// The JSON in `field`, or without one the partition key.

@@ -34,6 +34,7 @@ pub struct State {
     rules: u32,
     /// The source's, and the joined stream's.
     time_fields: Vec<String>,
+    sees_metadata: bool,
     /// `None` for UTC.
     zone: Option<TimeZone>,
     /// The index that the current record's next part gets.
@@ -99,6 +100,7 @@ impl State {
             columns,
             rules,
             time_fields: spec.inputs().into_iter().map(|input| input.time_field).collect(),
+            sees_metadata: spec.sees_metadata,
             zone: spec.window.as_ref().and_then(|window| window.zone().expect("the spec is checked")),
             next_part: 0,
             replayed: stored.replayed,
@@ -313,7 +315,6 @@ impl State {
     fn admit(&mut self, input: &Input, batch: &mut Table, is_restored: bool) -> Result<bool, Refusal> {
         let Some((object, misfit)) = self.parse(input)? else { return Ok(false) };
         let (arrival_ms, shard) = (input.arrival_ms as i64, input.number.shard_index);
-        let has_producer_time = self.columns.for_shard(shard).has_producer_time;
         let line =
             |object, time_ms| misfit.map_or_else(|| self.columns.for_shard(shard).line(input, object, time_ms), Err);
         let Some((windows, watermark)) = &mut self.windows else {
@@ -321,11 +322,11 @@ impl State {
             return Ok(true);
         };
         let time_field = &self.time_fields[usize::from(is_second(shard))];
-        let is_by_producer_time = has_producer_time && time_field == PRODUCER_TIME;
+        let is_by_producer_time = self.sees_metadata && time_field == PRODUCER_TIME;
         let time_ms = match &self.zone {
             _ if time_field.is_empty() => arrival_ms,
             _ if self.rules < 2 => record::older_time_ms(&object, time_field)?,
-            _ if is_by_producer_time => record::producer_time_ms(input)?,
+            _ if is_by_producer_time && let Some(time_ms) = input.producer_time_ms() => time_ms,
             Some(zone) => record::local_time_ms(&object, time_field, zone)?,
             None => record::time_ms(&object, time_field)?,
         };

@@ -10,7 +10,7 @@ use braid_schema::{Field, Scalar, Type};
 use serde_json::Value;
 
 use super::columns::WINDOW_COLUMNS;
-use super::record::Object;
+use super::record::{HEADERS, Object, PRODUCER_TIME};
 use crate::stall::one_line;
 
 /// A checkpoint has little room.
@@ -91,6 +91,7 @@ fn hidden(column: &str) -> String {
 fn unseen(field: &str) -> String {
     let advice = match field.to_ascii_lowercase().as_str() {
         "rowtime" => "for a record's time, use _time or SELECT STREAM",
+        HEADERS | PRODUCER_TIME => "this query reads it as a field; update the query once a record has such metadata",
         "approximate_arrival_time" => "use _arrival",
         "window_start" | "window_end" => "only a query with --tumble, --window or --session has that column",
         "stream" => "for the keyword of SELECT STREAM, use capitals",

@@ -1,6 +1,7 @@
 //! Headers and the producer's time, as columns and as the event time.
 
 use braid_client::Metadata;
+use braid_pipeline::metadata::to_json;
 use braid_pipeline::trial::{Sample, Trial};
 use braid_pipeline::{Message, Query, QueryProgress, Spec, Window};
 use braid_schema::Schema;
@@ -60,35 +61,39 @@ async fn a_known_field_keeps_its_name_and_a_new_one_gets_a_warning() {
 
 #[tokio::test]
 async fn only_a_query_that_means_them_gets_them() {
-    let sees_metadata = async |sql: &str, data: &str| {
-        let Input { number, arrival_ms, key, data, .. } = input(0, 0, START_MS, "k", data);
+    let plain = |data| input(0, 0, START_MS, "k", data);
+    let sees_metadata = async |sql: &str, Input { number, arrival_ms, key, data, metadata, .. }| {
         let (sequence_number, data) = (number.to_string(), data.into());
-        let sample = Sample { sequence_number, arrival_ms, key, data, metadata: Default::default() };
+        let sample = Sample { sequence_number, arrival_ms, key, data, metadata: to_json(&metadata) };
         let trial = Trial { spec: spec(sql, None).encode_to_vec(), samples: vec![vec![sample]], ..Trial::default() };
         Query::from_bytes(&check::run(trial).await.unwrap().spec).unwrap().sees_metadata
     };
-    assert!(sees_metadata(COLUMNS, "{}").await);
-    assert!(!sees_metadata("SELECT request_headers FROM s", "{}").await);
-    assert!(!sees_metadata("SELECT _headers FROM s", r#"{"_headers":1}"#).await);
-    assert!(!sees_metadata("SELECT _producer_time / 1000 AS seconds FROM s", "{}").await);
+    assert!(sees_metadata(COLUMNS, plain("{}")).await);
+    assert!(!sees_metadata("SELECT request_headers FROM s", plain("{}")).await);
+    assert!(!sees_metadata("SELECT _headers FROM s", plain(r#"{"_headers":1}"#)).await);
+    assert!(sees_metadata("SELECT _headers FROM s", traced(0, START_MS, r#"{"_headers":1}"#)).await);
+    assert!(!sees_metadata("SELECT _producer_time / 1000 AS seconds FROM s", plain("{}")).await);
 }
 
 #[tokio::test]
-async fn the_producers_time_is_an_event_time() {
+async fn the_event_time_is_the_producers_or_else_the_field_of_that_name() {
     let by_producer = Window { time_field: PRODUCER_TIME.into(), ..window(60_000, 60_000, 0) };
-    let query = spec("SELECT window_start, count(*) AS n FROM s GROUP BY ALL", Some(by_producer));
+    let query = spec("SELECT window_start, count(_producer_time) AS n FROM s GROUP BY ALL", Some(by_producer));
+    let own_field = format!(r#"{{"_producer_time":{START_MS}}}"#);
     let inputs = vec![
         traced(0, START_MS, "{}"),
         traced(1, START_MS + 60_000, "{}"),
         traced(2, START_MS + 1, "{}"),
         input(0, 3, START_MS + 500_000, "k", "{}"),
+        input(0, 4, START_MS + 500_000, "k", &own_field),
+        traced(5, START_MS + 60_000, &own_field),
     ];
     assert_eq!(
         run(query, "", inputs).await,
         [
-            r#"{"window_start":"2026-02-25 13:20:00+00","n":2}"#,
-            r#"{"window_start":"2026-02-25 13:21:00+00","n":1}"#,
-            "its producer has given the record no time",
+            r#"{"window_start":"2026-02-25 13:20:00+00","n":3}"#,
+            r#"{"window_start":"2026-02-25 13:21:00+00","n":2}"#,
+            r#"the record has no field "_producer_time", and the query sees no producer's time for it"#,
         ]
     );
 }
