@@ -51,12 +51,17 @@ def backlog(first, second, name):
     second.run("mirror", "pause", name)
     bench = first.json("bench", "--stream", name, "--duration=10s", "--warm-up=0s", "--no-verify")
     second.run("mirror", "resume", name, "--no-wait")
+
+    def copied():
+        """From a metric, because each `braid mirror status` is a process that takes the copy's CPU time."""
+        return second.metric(f'braid_worker_records_total{{kind="mirror",name="{name}",outcome="delivered"}}') or 0
+
     # A worker takes a second or two to begin, however large the backlog is.
-    copied_before = wait_for("the worker has begun", lambda: second.status(name)["records"])
+    copied_before = wait_for("the worker has begun", copied)
     began = time.monotonic()
-    while second.status(name)["records"] < bench["acked"]:
+    while copied() < bench["acked"]:
         assert time.monotonic() < began + 5 * BOUND_S
-        time.sleep(0.25)
+        time.sleep(0.1)
     return bench["records_per_second"], (bench["acked"] - copied_before) / (time.monotonic() - began)
 
 
