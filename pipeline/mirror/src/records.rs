@@ -2,6 +2,7 @@
 //!
 //! A *transfer* reads some shards in one call, and appends the result in one call. Shards with a backlog are spread over several
 //! transfers. Those that have caught up are polled together, so an idle stream costs a few calls a second, however many shards it has.
+//! A transfer of one shard's backlog may go on for several such pairs of calls, and reads ahead while it appends.
 //!
 //! Invariant: a shard is in at most one transfer, and its cursor moves only after the mirror has acknowledged the slices.
 
@@ -27,6 +28,9 @@ const POLL_BYTES: u64 = 512 << 10;
 /// The pause after a poll that has found records. It doubles after each empty one, up to the second value.
 const POLL_PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
 
+/// A shard's backlog gets up to this many reads in one transfer, each while the previous one is appended.
+const READS_IN_A_ROW: usize = 16;
+
 /// How far one of the mirror's open shards is.
 #[derive(Copy, Clone, Debug)]
 pub struct Cursor {
@@ -49,6 +53,16 @@ struct Transfer {
     expected_bytes: u64,
     /// That of all transfers of the stream, as this one begins.
     in_flight_bytes: u64,
+    /// Whether no other shard waits for its place in the window.
+    may_read_ahead: bool,
+}
+
+/// A response of the source, with its reserved memory.
+struct Fetched<R> {
+    reads: Vec<ShardSlices>,
+    began: Instant,
+    asked_ms: u64,
+    _reserved: R,
 }
 
 #[derive(Default)]
@@ -65,7 +79,18 @@ impl Transfer {
         let bytes_max = if is_poll { POLL_BYTES.min(window.transfer_bytes()) } else { window.transfer_bytes() };
         let expected_bytes = window.expected(bytes_max);
         let backlog_bytes = count as u64 * window.expected(window.transfer_bytes());
-        Transfer { is_poll, bytes_max, expected_bytes, in_flight_bytes: backlog_bytes.max(expected_bytes) }
+        let in_flight_bytes = backlog_bytes.max(expected_bytes);
+        let may_read_ahead = !is_poll && count < window.transfers();
+        Transfer { is_poll, bytes_max, expected_bytes, in_flight_bytes, may_read_ahead }
+    }
+}
+
+impl<R> Fetched<R> {
+    /// Where a single shard's backlog continues. After a slow response, the window must decide first.
+    fn following(&self) -> Option<(u32, Offset)> {
+        let [read] = &self.reads[..] else { return None };
+        let next = read.slices.last()?.end();
+        (next < read.end.next && Window::is_quick(self.began.elapsed())).then_some((read.shard, next))
     }
 }
 
@@ -167,14 +192,33 @@ impl Session<'_> {
         if from.is_empty() {
             return Ok(Transferred::default());
         }
+        let mut fetched = self.fetch(from, transfer).await?;
+        for _ in 1..READS_IN_A_ROW {
+            let Some(following) = fetched.following().filter(|_| transfer.may_read_ahead) else { break };
+            let stored = self.store(fetched, transfer, false);
+            (_, fetched) = futures_util::try_join!(stored, self.fetch(vec![following], transfer))?;
+        }
+        self.store(fetched, transfer, true).await
+    }
+
+    async fn fetch(&self, from: Vec<(u32, Offset)>, transfer: Transfer) -> Result<Fetched<impl Send>, MirrorError> {
         let _reserved = self.copy.options.memory.reserve(transfer.expected_bytes).await;
-        let began = Instant::now();
-        let asked_ms = wall_ms();
-        let mut reads = self.source.slices(from.clone(), transfer.bytes_max).await?;
-        if reads.len() != from.len() {
+        let (began, asked_ms, shards) = (Instant::now(), wall_ms(), from.len());
+        let reads = self.source.slices(from, transfer.bytes_max).await?;
+        if reads.len() != shards {
             return Err(MirrorError::NotYet("the source has left out a shard"));
         }
+        Ok(Fetched { reads, began, asked_ms, _reserved })
+    }
 
+    /// Appends the slices, and then frees their memory. A transfer's last response also frees its shards.
+    async fn store(
+        &self,
+        fetched: Fetched<impl Send>,
+        transfer: Transfer,
+        is_last: bool,
+    ) -> Result<Transferred, MirrorError> {
+        let Fetched { mut reads, began, asked_ms, _reserved } = fetched;
         let mut slices = Vec::new();
         for read in &mut reads {
             let next =
@@ -191,7 +235,7 @@ impl Session<'_> {
             let needs_key = reads.iter().any(|read| read.is_encrypted);
             self.target.write(WriteCall::Append { slices, needs_key }).await?;
         }
-        self.note_transfer(&reads, asked_ms, records);
+        self.note_transfer(&reads, asked_ms, records, is_last);
         Ok(Transferred { bytes, took: began.elapsed(), is_full })
     }
 
@@ -219,13 +263,13 @@ impl Session<'_> {
         self.target.write(WriteCall::Skip(Skip { shard, from: next, to: first, bytes: bytes as u64 })).await
     }
 
-    fn note_transfer(&self, reads: &[ShardSlices], asked_ms: u64, records: u64) {
+    fn note_transfer(&self, reads: &[ShardSlices], asked_ms: u64, records: u64, is_last: bool) {
         let mut state = self.state();
         let is_source_current = state.is_source_current();
         for read in reads {
             let Some(cursor) = state.cursors.get_mut(&read.shard) else { continue };
             cursor.advance(read, asked_ms, is_source_current);
-            cursor.is_in_transfer = false;
+            cursor.is_in_transfer = !is_last;
             if cursor.is_complete() {
                 self.shard_completed.notify_one();
             }

@@ -48,11 +48,16 @@ impl Window {
         self.response_bytes = bytes.max(self.response_bytes - self.response_bytes / 8);
     }
 
+    /// Whether a transfer that takes this long leaves room for more.
+    pub fn is_quick(took: Duration) -> bool {
+        took < TRANSFER_TIME.0
+    }
+
     /// Notes how long a transfer took that began with `in_flight` bytes on the link, its own included.
     ///
     /// A small response is quick on any link, so only one that `is_full` grows the window.
     pub fn note_time(&mut self, in_flight: u64, took: Duration, is_full: bool) {
-        if is_full && took < TRANSFER_TIME.0 {
+        if is_full && Window::is_quick(took) {
             self.bytes = self.bytes.max(GROWTH * in_flight).min(TRANSFERS_MAX * TRANSFER_BYTES_MAX);
         } else if took > TRANSFER_TIME.1 {
             self.bytes = self.bytes.min(in_flight / 2).max(BYTES_MIN);

@@ -42,6 +42,19 @@ def test_a_backlog_in_several_raft_groups_is_copied_whole(tmp_path, second):
         wait_until_mirrored(orders, second.stream("orders"))
 
 
+def test_a_backlog_that_is_read_ahead_survives_broken_connections(first, second):
+    orders, mirror = first.create("orders", 1), second.stream("orders")
+    with orders.producer() as producer:
+        for number in range(2_000):
+            producer.put(str(number), random.randbytes(50_000))
+    with Link(first, round_trip=0.08) as link:
+        second.run("mirror", "create", "dr", "--from", link.endpoints, "--stream", "orders")
+        for records in (300, 800, 1_300):
+            wait_for("the copy advances", lambda records=records: second.status("dr")["records"] > records)
+            link.mend()
+        wait_until_mirrored(orders, mirror)
+
+
 def move(site, stream):
     """Moves an open shard to another Raft group."""
     shard = next(shard for shard in site.json("shard", "list", stream.name) if shard["state"] == "open")
