@@ -11,6 +11,7 @@ use braid_stream::{Offset, SequenceNumber};
 use crate::lineage::{self, Shards};
 use crate::positions::MirroredShards;
 
+const AT_TIMESTAMP: &str = "AT_TIMESTAMP";
 const SHARD_END: &str = "SHARD_END";
 const TRIM_HORIZON: &str = "TRIM_HORIZON";
 
@@ -69,7 +70,7 @@ pub fn may_replace(known: &Leases, at_source: &Leases, source: &Shards) -> bool 
 pub fn next_offset(lease: &KclLease) -> Option<Offset> {
     match SequenceNumber::parse(&lease.checkpoint) {
         Ok(number) => Place::After(number).next_offset(),
-        Err(_) => (lease.checkpoint == TRIM_HORIZON).then_some(Offset(0)),
+        Err(_) => [TRIM_HORIZON, AT_TIMESTAMP].contains(&lease.checkpoint.as_str()).then_some(Offset(0)),
     }
 }
 
@@ -137,6 +138,14 @@ mod tests {
     fn a_deleted_lease_comes_back_while_the_mirror_lacks_its_descendants() {
         assert_eq!(clamped(&[0], &[at(3, 1)]), Some((vec![at(0, 4)], true)));
         assert_eq!(clamped(&[3], &[at(3, 1)]), Some((vec![at(3, 1)], false)));
+    }
+
+    #[test]
+    fn a_lease_without_a_checkpoint_may_need_every_record() {
+        let next = |checkpoint: &str| next_offset(&leases(&[(0, checkpoint.to_owned())])[&0]);
+        assert_eq!([TRIM_HORIZON, AT_TIMESTAMP].map(next), [Some(Offset(0)); 2]);
+        assert_eq!([SHARD_END, "LATEST"].map(next), [None; 2]);
+        assert_eq!(next(&at(0, 4).1), Some(Offset(5)));
     }
 
     #[test]
