@@ -322,7 +322,8 @@ impl State {
             return Ok(true);
         };
         let time_field = &self.time_fields[usize::from(is_second(shard))];
-        let is_by_producer_time = self.sees_metadata && time_field == PRODUCER_TIME;
+        // A field of that name comes first. Otherwise an update could give an older query's records other times.
+        let is_by_producer_time = self.sees_metadata && time_field == PRODUCER_TIME && !object.contains_key(time_field);
         let time_ms = match &self.zone {
             _ if time_field.is_empty() => arrival_ms,
             _ if self.rules < 2 => record::older_time_ms(&object, time_field)?,

@@ -91,7 +91,9 @@ fn hidden(column: &str) -> String {
 fn unseen(field: &str) -> String {
     let advice = match field.to_ascii_lowercase().as_str() {
         "rowtime" => "for a record's time, use _time or SELECT STREAM",
-        HEADERS | PRODUCER_TIME => "this query reads it as a field; update the query once a record has such metadata",
+        HEADERS | PRODUCER_TIME => {
+            "this query reads it as a field; for the metadata, create a new one once a record has some"
+        }
         "approximate_arrival_time" => "use _arrival",
         "window_start" | "window_end" => "only a query with --tumble, --window or --session has that column",
         "stream" => "for the keyword of SELECT STREAM, use capitals",

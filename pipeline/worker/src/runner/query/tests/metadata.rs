@@ -76,7 +76,7 @@ async fn only_a_query_that_means_them_gets_them() {
 }
 
 #[tokio::test]
-async fn the_event_time_is_the_producers_or_else_the_field_of_that_name() {
+async fn the_event_time_is_the_producers_unless_a_field_has_that_name() {
     let by_producer = Window { time_field: PRODUCER_TIME.into(), ..window(60_000, 60_000, 0) };
     let query = spec("SELECT window_start, count(_producer_time) AS n FROM s GROUP BY ALL", Some(by_producer));
     let own_field = format!(r#"{{"_producer_time":{START_MS}}}"#);
@@ -91,8 +91,8 @@ async fn the_event_time_is_the_producers_or_else_the_field_of_that_name() {
     assert_eq!(
         run(query, "", inputs).await,
         [
-            r#"{"window_start":"2026-02-25 13:20:00+00","n":3}"#,
-            r#"{"window_start":"2026-02-25 13:21:00+00","n":2}"#,
+            r#"{"window_start":"2026-02-25 13:20:00+00","n":4}"#,
+            r#"{"window_start":"2026-02-25 13:21:00+00","n":1}"#,
             r#"the record has no field "_producer_time", and the query sees no producer's time for it"#,
         ]
     );
