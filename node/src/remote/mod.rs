@@ -20,9 +20,11 @@ use braid_proto::peer::Kind;
 use braid_proto::v1::{self, braid_client::BraidClient};
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::command::{GroupCommand, OpenProducer};
+use braid_stream::extent::ExtentCommand;
 use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
 use braid_stream::iterator::IteratorKind;
 use braid_stream::name::{ConsumerName, StreamName};
+use braid_stream::producer::pieces::{ExportProducers, ProducerPiece};
 use braid_stream::producer::{ProducerRefused, Progress};
 use braid_stream::record::Record;
 use braid_transport::Channel;
@@ -380,6 +382,18 @@ pub async fn open_producer(
     let command = GroupCommand::OpenProducer(command).encode();
     let body = catalog.ask_of(group, leader, Kind::Propose, command, deadline - Instant::now()).await?;
     braid_stream::producer::decode_opened(&body).map_err(|e| CallError::Lost(Error::lost(e)))
+}
+
+/// Reads a piece of a stream's producers in a group that another node leads.
+pub async fn export_producers(
+    catalog: &CatalogHandle,
+    (leader, group): (NodeId, GroupId),
+    command: ExportProducers,
+    deadline: Instant,
+) -> Result<ProducerPiece, CallError> {
+    let command = GroupCommand::Extents(ExtentCommand::ExportProducers(command)).encode();
+    let body = catalog.ask_of(group, leader, Kind::Propose, command, deadline - Instant::now()).await?;
+    postcard::from_bytes(&body).map_err(|e| CallError::Lost(Error::lost(e)))
 }
 
 /// Asks the node that leads the tables' home.

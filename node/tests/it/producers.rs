@@ -7,6 +7,7 @@ use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
 use braid_stream::Level;
 use braid_stream::command::{GroupCommand, SealShard};
 use braid_stream::ids::{GroupId, ShardId};
+use braid_stream::limits::PRODUCER_MS;
 use braid_stream::name::StreamName;
 use tonic::Code;
 
@@ -121,7 +122,32 @@ async fn a_new_run_learns_how_far_the_old_one_was_and_locks_it_out() {
     assert!(wrong.iter().all(|it| it.error_code() == ErrorReason::InvalidArgument), "{wrong:?}");
     let status = client.put_records(request(new.epoch, &[(0, "a", "6")])).await.unwrap_err();
     assert_eq!(detail(&status).field, "records[0].number");
+
+    an_old_run_stays_fenced_in_a_group_that_has_forgotten_it(&cluster, new.epoch).await;
     cluster.stop_all().await;
+}
+
+/// Clients open a forgotten producer again, which would fence the newer run. A group that never heard of a producer is in the same
+/// state as one that has forgotten it.
+async fn an_old_run_stays_fenced_in_a_group_that_has_forgotten_it(cluster: &TestCluster, now_ms: u64) {
+    let mut node = client(cluster, 0).await;
+    let shards = shards(&mut node, "s").await;
+    let busy = &shards[0];
+    let quiet = shards.iter().find(|shard| shard.group != busy.group).unwrap();
+    let call = |epoch: u64, shard: &v1::Shard| {
+        let mut call = request(epoch, &[(1, "k", "data")]);
+        call.producer.as_mut().unwrap().name = "lopsided".into();
+        call.records[0].explicit_hash_key = shard.hash_key_range.clone().unwrap().starting_hash_key;
+        call
+    };
+    let old = call(now_ms - 2 * PRODUCER_MS, quiet);
+    assert_eq!(put(&mut node, &old).await[0].error_code(), ErrorReason::ProducerForgotten);
+    assert_eq!(put(&mut node, &call(now_ms, busy)).await[0].outcome(), Outcome::Appended);
+    for index in 0..3 {
+        let late = put(&mut client(cluster, index).await, &old).await;
+        let why = (late[0].outcome(), late[0].error_code());
+        assert_eq!(why, (Outcome::Refused, ErrorReason::ProducerFenced), "{late:?}");
+    }
 }
 
 /// Each range takes room in the memory of three nodes, and every append copies them all.

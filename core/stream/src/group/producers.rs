@@ -8,7 +8,7 @@
 //! nothing. Below feature level 15, each shard has its own list of them, which its successors copy. A producer's epoch holds for all
 //! shards of the stream in this group, so that an old run can't write to a shard where the new one has not written yet.
 //!
-//! A producer is forgotten when nothing was heard of it for a day, and for as long as its records are kept.
+//! The group forgets a producer that has not written here for a day, and for as long as its records are kept. It may be busy elsewhere.
 //!
 //! Not here: which numbers a shard inherits, and when a group may drop them (`inheritance.rs`).
 

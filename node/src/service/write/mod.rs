@@ -112,6 +112,9 @@ impl Writes {
             && !call.is_forwarded()
         {
             terms::find_repeated(&records, numbers, &mut verdicts);
+            if verdicts.iter().any(producers::is_forgotten) {
+                Box::pin(self.fence_forgotten(call, name, numbers, &mut verdicts)).await;
+            }
         }
         let appended = verdicts.iter().filter(|verdict| verdict.outcome.is_ok()).count();
         self.audit.note_use(call, "PutRecords", name, Some(appended));

@@ -6,6 +6,8 @@
 //! ```
 //! Invariant: when this returns, no earlier run can store a record. The open shards that have answered cover all hash
 //! keys, and shards that continue them take over the epoch.
+//!
+//! Each group forgets a producer by itself, and with it the epoch. So a group's "forgotten" is checked against the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,16 +16,18 @@ use braid_env::time;
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Level;
 use braid_stream::command::{GroupCommand, OpenProducer};
+use braid_stream::extent::{ExtentCommand, ExtentsChanged};
 use braid_stream::group::Applied;
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::{GroupId, StreamId};
 use braid_stream::name::{ProducerName, StreamName};
+use braid_stream::producer::pieces::{ExportProducers, PieceStart};
 use braid_stream::producer::{Epoch, ProducerRefused, Progress};
 use futures_util::future::try_join_all;
 
 use super::Writes;
-use crate::call::{Call, Error, OpenedProducer, Reason};
-use crate::remote::open_producer;
+use crate::call::{Call, Error, Numbers, OpenedProducer, Reason, Verdict};
+use crate::remote::{export_producers, open_producer};
 use crate::service::cluster::{Effect, Leader};
 
 /// Pause before the groups are asked again while a shard is split or merged, which takes some milliseconds.
@@ -94,6 +98,86 @@ impl Writes {
         // If an attempt's outcome is unknown, the next one has a higher epoch.
         self.cluster.at_leader(group, Effect::Changes, call, here, there).await
     }
+
+    /// Turns "forgotten" into "fenced" if any group knows a newer run. Otherwise: 1. a new run fences an old one; 2. for a day, it
+    /// writes nothing to one group; 3. that group tells the old run to open itself again, which fences the new one.
+    pub(super) async fn fence_forgotten(
+        &self,
+        call: &Call,
+        name: &StreamName,
+        numbers: &Numbers,
+        verdicts: &mut [Verdict],
+    ) {
+        if self.cluster.in_force(Level::PROOFS).await.is_err() {
+            return;
+        }
+        let producer = &numbers.producer;
+        let why: Error = match self.newest_epoch(call, name, producer).await {
+            Ok(Some(current)) if current > numbers.epoch => {
+                ProducerRefused::Fenced { producer: producer.clone(), epoch: numbers.epoch, current }.into()
+            }
+            Ok(_) => return,
+            Err(error) => {
+                let why = format!("can't tell yet whether producer {producer} was opened again: {}", error.message);
+                Error::new(Reason::NoLeader, why).retry(AGAIN)
+            }
+        };
+        for verdict in verdicts {
+            if is_forgotten(verdict) {
+                verdict.outcome = Err(why.clone());
+            }
+        }
+    }
+
+    /// The producer's highest epoch in the groups of the stream's open shards.
+    async fn newest_epoch(
+        &self,
+        call: &Call,
+        name: &StreamName,
+        producer: &ProducerName,
+    ) -> Result<Option<Epoch>, Error> {
+        let routes = self.cluster.router.serving_stream(name).await?;
+        let groups: BTreeSet<GroupId> = routes.map.routes().iter().map(|route| route.group).collect();
+        let stream = routes.stream.id;
+        let asked = groups.into_iter().map(|group| self.epoch_in(call, group, (stream, producer)));
+        let epochs = try_join_all(asked).await?;
+        Ok(epochs.into_iter().flatten().max())
+    }
+
+    async fn epoch_in(
+        &self,
+        call: &Call,
+        group: GroupId,
+        (stream, producer): (StreamId, &ProducerName),
+    ) -> Result<Option<Epoch>, Error> {
+        // Without shards, an export has only names and epochs.
+        let command = || {
+            let from = PieceStart { producer: producer.clone(), key: HashKey::MIN };
+            ExportProducers { stream, shards: Vec::new(), from: Some(from) }
+        };
+        let here = || async {
+            let handle = self.cluster.group(group)?;
+            self.cluster.needs_level(&handle, Level::PROOFS).await?;
+            match handle.propose(GroupCommand::Extents(ExtentCommand::ExportProducers(command()))).await {
+                Ok(Applied::Extents(Ok(ExtentsChanged::Exported(piece)))) => Ok(piece),
+                Ok(other) => panic!("an export without shards was answered with {other:?}"),
+                Err(error) => Err(self.cluster.not_proposed(group, error)),
+            }
+        };
+        let catalog = self.cluster.catalog()?;
+        let there = |leader: Leader| {
+            let catalog = catalog.clone();
+            let command = command();
+            async move { export_producers(&catalog, (leader.node, group), command, call.deadline).await }
+        };
+        let piece = self.cluster.at_leader(group, Effect::Reads, call, here, there).await?;
+        Ok(piece.producers.iter().find(|known| known.producer == *producer).map(|known| known.epoch))
+    }
+}
+
+/// Whether the record's group has forgotten its producer.
+pub(super) fn is_forgotten(verdict: &Verdict) -> bool {
+    verdict.outcome.as_ref().is_err_and(|why| why.reason == Reason::ProducerForgotten)
 }
 
 /// Sorts the shards by hash keys. Returns whether every hash key is in one of them.
