@@ -335,6 +335,11 @@ impl Log {
         reader::read(self.core(), range, max_bytes, Sharing::Alone).await
     }
 
+    /// [`Log::read`] that takes every durable entry from its file, even if it is in memory. So it finds corruption there.
+    pub async fn read_from_files(&self, range: Range<LogIndex>, max_bytes: usize) -> Result<Vec<Entry>, ReadError> {
+        reader::read(self.core(), range, max_bytes, Sharing::FromFiles).await
+    }
+
     /// [`Log::read`] for one of many readers that need the same entries: what one of them reads from a file stays in
     /// memory for the others for a while.
     pub async fn read_shared(&self, range: Range<LogIndex>, max_bytes: usize) -> Result<Vec<Entry>, ReadError> {

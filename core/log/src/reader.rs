@@ -90,6 +90,8 @@ struct Chunk {
 pub(crate) enum Sharing {
     Shared,
     Alone,
+    /// As `Alone`, and takes from the ring only the entries that are not durable yet.
+    FromFiles,
 }
 
 pub(crate) async fn read(
@@ -211,8 +213,12 @@ impl Taken {
                 self.cached = true;
             }
         }
+        let mut files_end = log.ring.first_index().unwrap_or(LogIndex::MAX);
+        if self.sharing == Sharing::FromFiles {
+            files_end = files_end.max(log.durable_end);
+        }
         // The ring comes second, because it goes on where the files and the cache end.
-        if self.next < end && !self.full {
+        if (files_end..end).contains(&self.next) && !self.full {
             log.ring.copy_from(self.next, |e| e.id().index < end && self.fits(e), &mut entries);
         }
         self.entries = entries;
@@ -225,7 +231,7 @@ impl Taken {
         let Some(points) = &segment.points else {
             return Plan::Points(Points::of(segment));
         };
-        let readable_end = log.ring.first_index().unwrap_or(LogIndex::MAX).min(segment.next_index);
+        let readable_end = files_end.min(segment.next_index);
         let readable = log.ledger.first_index()..readable_end;
         let most = if self.sharing == Sharing::Shared { SHARED_CHUNK_BYTES } else { CHUNK_BYTES };
         let want = most.min(self.max_bytes.saturating_sub(self.bytes) as u64);

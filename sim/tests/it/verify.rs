@@ -1,4 +1,4 @@
-//! Replicas whose records or state are wrong under valid checksums, as a faulty compaction leaves them.
+//! Replicas whose records or state are wrong: corrupt, or under valid checksums, as a faulty compaction leaves them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use braid_sim::inspect;
 use braid_sim::world::Crash;
 use futures_util::future::join;
 
-use crate::stage::{SECOND, Stage, play};
+use crate::stage::{SECOND, Stage, play, record};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -53,6 +53,18 @@ impl Stage {
             async move { vec![erase_records(&node, GROUP, records, kept_bytes).await.unwrap() > 0] }
         });
         assert_eq!(freed.await, vec![true; nodes.len()]);
+    }
+
+    /// Flips a bit of this record in the node's log file.
+    fn corrupt(&self, node: u64, number: u64) {
+        let disk = self.world.machines()[&node].disk.clone();
+        let start = record(number)[..32].to_vec();
+        let found = disk.files().into_iter().filter(|path| path.starts_with("/data/groups/1")).find_map(|path| {
+            let byte = disk.read_raw(&path).windows(start.len()).position(|bytes| bytes == start)?;
+            Some((path, byte as u64))
+        });
+        let (path, byte) = found.expect("the log has the record");
+        disk.flip_bit(path, byte, 0);
     }
 
     async fn verify(&self) -> Vec<(u64, ReplicaFault)> {
@@ -107,6 +119,21 @@ fn intact_records_repair_one_or_two_replicas_whichever_leads() {
         play(manual, async move |stage| {
             stage.prepare().await;
             stage.erase(damaged, 2..12, 0).await;
+            assert_eq!(stage.verify().await, Vec::from_iter(damaged.iter().map(|node| (*node, Repaired))));
+            stage.assert_all_intact().await;
+        });
+    }
+}
+
+#[test]
+fn corrupt_files_are_repaired_although_memory_has_their_records() {
+    // Record 12 is in the last full segment.
+    for (damaged, number) in [(&[2, 3][..], 12), (&[1], 12)] {
+        play(manual, async move |stage| {
+            stage.prepare().await;
+            for node in damaged {
+                stage.corrupt(*node, number);
+            }
             assert_eq!(stage.verify().await, Vec::from_iter(damaged.iter().map(|node| (*node, Repaired))));
             stage.assert_all_intact().await;
         });

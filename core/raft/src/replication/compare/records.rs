@@ -181,13 +181,13 @@ pub(super) async fn answer(replica: &GroupReplica, entries: Range<u64>, leaders_
     Ok(if fingerprint::digest(&fingerprints) == leaders_digest { Reply::Same } else { Reply::Other(fingerprints) })
 }
 
-/// Begins a repair if the entries can't be read twice.
+/// Reads what a restart would find, not what is in memory. Begins a repair if the entries can't be read twice.
 async fn read(replica: &GroupReplica, entries: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, ReadError> {
     let entries = LogIndex(entries.start)..LogIndex(entries.end);
-    if let Ok(entries) = replica.log().read(entries.clone(), bytes_max).await {
+    if let Ok(entries) = replica.log().read_from_files(entries.clone(), bytes_max).await {
         return Ok(entries);
     }
-    replica.log().read(entries, bytes_max).await.inspect_err(|error| {
+    replica.log().read_from_files(entries, bytes_max).await.inspect_err(|error| {
         if let ReadError::Damaged { segment, .. } = error {
             replica.repairs.note(&error.to_string(), Some(*segment));
         }
