@@ -142,7 +142,8 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("braid:FetchRecords", Stream).needs("kinesis:SubscribeToShard"),
     per_kind("braid:GetDocument"),
     quiet("braid:GetReference", Resource("reference")).since(Level::DOCUMENTS),
-    logged("braid:JoinCluster", Cluster),
+    // The response has the keys of the CA, the cluster and the administrator.
+    logged("braid:JoinCluster", Cluster).by_name_only(),
     quiet("braid:ListAlerts", Resource("alert")).since(Level::ALERTS),
     quiet("braid:ListDashboards", Resource("dashboard")).since(Level::DOCUMENTS),
     per_kind("braid:ListDocuments"),
