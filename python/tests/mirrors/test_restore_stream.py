@@ -77,3 +77,17 @@ def test_tiered_records_come_back_too(tmp_path, second):
         assert restored == contents(orders)
         [traced] = [row for row in restored if row["headers"]]
         assert (traced["headers"], traced["producer_time"]) == ([{"key": "traceparent", "value": b"00-1-2-01"}], SENT)
+
+
+def test_another_accounts_stream_comes_back(tmp_path):
+    name = "111122223333.us-east-1/orders"
+    with Site(tmp_path / "site", secured=True) as site:
+        key_file = tmp_path / "tenant.key"
+        site.run("access", "user", "set", "111122223333/admin")
+        key_file.touch(0o600)
+        key_file.write_text(site.run("access", "key", "create", "111122223333/admin"))
+        site.run("stream", "create", name, key_file=key_file)
+        site.run("put", name, "kept", key_file=key_file)
+        site.run("backup", "create", tmp_path / "backup")
+        site.run("backup", "restore-stream", tmp_path / "backup", name, "--as", f"{name}-2", key_file=key_file)
+        assert site.run("get", f"{name}-2", "--lines", key_file=key_file) == "kept\n"

@@ -1,6 +1,6 @@
 //! A one-node cluster in this process, restored from a backup into a temporary directory.
 //!
-//! Invariant: it listens on loopback, and takes only a random key that no other process knows. The backup holds every account's
+//! Invariant: it listens on loopback, and takes only random keys that no other process knows. The backup holds every account's
 //! streams, and other users of the machine must not read them.
 
 use std::fs::{File, Permissions};
@@ -19,13 +19,20 @@ use tempfile::TempDir;
 
 use crate::exit::Failure;
 
-const KEY_ID: &str = "restore-stream";
+const OPERATOR: &str = "restore-operator";
+const OWNER: &str = "restore-owner";
+
+/// The default of the setting `account`.
+const CLUSTER_ACCOUNT: &str = "000000000000";
 
 /// The node replays the backup's logs before it is ready.
 const READY_WITHIN: Duration = Duration::from_secs(3_600);
 
 pub struct Scratch {
-    pub client: Client,
+    /// A user of the cluster's account.
+    pub operator: Client,
+    /// A user of the stream's account. No user of another account may read the stream.
+    pub owner: Client,
     node: Node,
     directory: TempDir,
 }
@@ -59,14 +66,19 @@ impl Scratch {
         restore(config.clone(), store, backup, None).await?;
         let node = Node::start_on(config, listeners).await.map_err(|error| Failure::failed(error.to_string()))?;
         node.ready(READY_WITHIN).await.map_err(|why| Failure::failed(why.to_string()))?;
-        let client = Client::builder().endpoints(&endpoint).key(AccessKey::new(KEY_ID, secret)?).connect().await?;
-        Ok(Scratch { client, node, directory })
+        let operator = connect(&endpoint, OPERATOR, &secret).await?;
+        let owner = connect(&endpoint, OWNER, &secret).await?;
+        Ok(Scratch { operator, owner, node, directory })
     }
 
     pub async fn remove(self) -> Result<(), Failure> {
         self.node.shutdown().await;
         crate::commands::dev::remove_directory(self.directory.path()).await
     }
+}
+
+async fn connect(endpoint: &str, user: &str, secret: &str) -> Result<Client, Failure> {
+    Ok(Client::builder().endpoints(endpoint).key(AccessKey::new(user, secret)?).connect().await?)
 }
 
 fn configure(
@@ -77,11 +89,13 @@ fn configure(
 ) -> Result<NodeConfig, Failure> {
     let client = listeners.client.local_addr()?;
     let peer = listeners.peer.local_addr()?;
-    let account = former.owner.map_or("000000000000", |(account, _)| account);
+    let account = former.owner.map_or(CLUSTER_ACCOUNT, |(account, _)| account);
     let credentials = directory.join("credentials.toml");
-    let key =
-        format!("[[key]]\nid = \"{KEY_ID}\"\nsecret = \"{secret}\"\naccount = \"{account}\"\nuser = \"restore\"\n");
-    File::options().write(true).create_new(true).mode(0o600).open(&credentials)?.write_all(key.as_bytes())?;
+    let key = |user: &str, account: &str| {
+        format!("[[key]]\nid = {user:?}\nsecret = {secret:?}\naccount = {account:?}\nuser = {user:?}\n")
+    };
+    let keys = [key(OPERATOR, CLUSTER_ACCOUNT), key(OWNER, account)].concat();
+    File::options().write(true).create_new(true).mode(0o600).open(&credentials)?.write_all(keys.as_bytes())?;
     let bucket = directory.join("bucket");
     std::fs::create_dir(&bucket)?;
 

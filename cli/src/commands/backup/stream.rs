@@ -84,7 +84,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let started = unless_interrupted(Box::pin(Scratch::start(&store, &backup, &parent, former)));
     let scratch = waiting("unpacking the backup".into(), started).await?;
-    let copied = unless_interrupted(Box::pin(copy(&scratch.client, &args, &client, new_name)));
+    let copied = unless_interrupted(Box::pin(copy(&scratch, &args, &client, new_name)));
     let copied = waiting("copying the stream".into(), copied).await;
     let removed = scratch.remove().await;
     let left = |failure: Failure| {
@@ -115,15 +115,15 @@ async fn check_cluster_key(
 }
 
 /// Returns the number of records.
-async fn copy(scratch: &Client, args: &Args, client: &Client, new_name: &str) -> Result<u64, Failure> {
-    scratch.finalize_upgrade().await?;
-    let source = Site::new(scratch, &args.stream);
+async fn copy(scratch: &Scratch, args: &Args, client: &Client, new_name: &str) -> Result<u64, Failure> {
+    scratch.operator.finalize_upgrade().await?;
+    let source = Site::new(&scratch.owner, &args.stream);
     // The backup may be one of a second site.
     promote_by_force(&source).await.map_err(failure)?;
     if let Some(retention) = args.retention {
         let mut settings = StreamSettings::default();
         settings.retention = Some(retention);
-        scratch.stream(&args.stream).update(settings).await?;
+        scratch.owner.stream(&args.stream).update(settings).await?;
         source.active().await.map_err(failure)?;
     }
 
