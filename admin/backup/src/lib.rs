@@ -32,7 +32,7 @@ pub use cluster_id::{choose_backup, names_a_backup};
 pub use create::{Created, create};
 pub use objects::{BucketCheck, LostObject, check_bucket};
 pub use repair::{Damage, Repaired, repair, withdraw_losses};
-pub use restore::{Restored, restore};
+pub use restore::{Restored, restore, restore_with_catalog};
 pub use salvage::{Prefer, Reach, Salvaged, SalvagedGroup, SalvagedShard, salvage};
 pub use store::{Backup, Store};
 pub use things::{StoredThing, things};

@@ -3,6 +3,7 @@
 use braid_node::config::NodeConfig;
 use braid_node::restore::{Restore, RestoreError};
 use braid_node::tier::{ObjectError, ObjectStore};
+use braid_stream::Catalog;
 use braid_stream::ids::{ClusterId, GroupId};
 
 use crate::objects::{evicted, files_in_backup};
@@ -31,10 +32,21 @@ pub async fn restore(
     backup: &Backup,
     cluster: Option<ClusterId>,
 ) -> Result<Restored, BackupError> {
+    let catalog = store.catalog(backup).await?;
+    restore_with_catalog(config, store, backup, cluster, catalog).await
+}
+
+/// As [`restore`], with a changed copy of the backup's catalog. Its streams and shards must be the backup's.
+pub async fn restore_with_catalog(
+    config: NodeConfig,
+    store: &Store,
+    backup: &Backup,
+    cluster: Option<ClusterId>,
+    catalog: Catalog,
+) -> Result<Restored, BackupError> {
     let is_first = cluster.is_none();
     let cluster = cluster.unwrap_or_else(|| cluster_id::new_id(backup));
     cluster_id::check(cluster, backup)?;
-    let catalog = store.catalog(backup).await?;
     let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty() || !copy.lost.is_empty());
     let bucket = if has_objects { Some(open_bucket(&config, cluster, is_first).await?) } else { None };
     let mut restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;

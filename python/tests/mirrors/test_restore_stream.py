@@ -1,7 +1,9 @@
 """One stream of a backup, into a running cluster."""
 
+import json
 from datetime import datetime, timezone
 
+import boto3
 import pytest
 from counting import assert_once_and_in_order, open_shards, reshard, stored, take, write
 from sites import Site, contents
@@ -91,3 +93,15 @@ def test_another_accounts_stream_comes_back(tmp_path):
         site.run("backup", "create", tmp_path / "backup")
         site.run("backup", "restore-stream", tmp_path / "backup", name, "--as", f"{name}-2", key_file=key_file)
         assert site.run("get", f"{name}-2", "--lines", key_file=key_file) == "kept\n"
+
+
+def test_the_streams_policy_does_not_block_its_restore(tmp_path, first, orders):
+    arn = "arn:aws:kinesis:us-east-1:000000000000:stream/orders"
+    without_tls = {"Bool": {"aws:SecureTransport": "false"}}
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "kinesis:*", "Resource": arn, "Condition": without_tls}
+    write(orders, range(10))
+    keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
+    kinesis = boto3.client("kinesis", "us-east-1", endpoint_url=f"http://{first.endpoints[0]}", **keys)
+    kinesis.put_resource_policy(ResourceARN=arn, Policy=json.dumps({"Statement": [deny]}))
+    first.run("backup", "create", tmp_path / "backup")
+    assert first.json("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")["records"] == 10

@@ -10,11 +10,12 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use braid_backup::{Backup, Store, restore};
+use braid_backup::{Backup, Store, restore_with_catalog};
 use braid_client::{AccessKey, Client};
 use braid_env::{net, random};
 use braid_node::config::NodeConfig;
 use braid_node::{Listeners, Node};
+use braid_stream::catalog::Catalog;
 use tempfile::TempDir;
 
 use crate::exit::Failure;
@@ -48,6 +49,7 @@ impl Scratch {
     pub async fn start(
         store: &Store,
         backup: &Backup,
+        catalog: Catalog,
         parent: &Path,
         former: FormerSettings<'_>,
     ) -> Result<Scratch, Failure> {
@@ -63,7 +65,7 @@ impl Scratch {
         let config = configure(directory.path(), &listeners, &secret, former)?;
         let endpoint = config.client_advertise.clone();
 
-        restore(config.clone(), store, backup, None).await?;
+        restore_with_catalog(config.clone(), store, backup, None, catalog).await?;
         let node = Node::start_on(config, listeners).await.map_err(|error| Failure::failed(error.to_string()))?;
         node.ready(READY_WITHIN).await.map_err(|why| Failure::failed(why.to_string()))?;
         let operator = connect(&endpoint, OPERATOR, &secret).await?;

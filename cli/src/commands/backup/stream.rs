@@ -13,8 +13,9 @@ use std::time::Duration;
 use braid_admin::text::counted;
 use braid_client::{Client, StreamSettings};
 use braid_mirror::{Options, Site, StreamCopy, TransferMemory, promote_by_force};
-use braid_stream::StreamName;
 use braid_stream::catalog::Catalog;
+use braid_stream::catalog_command::{AttributeChange, ChangeAttributes};
+use braid_stream::{CatalogCommand, StreamId, StreamName};
 use serde_json::json;
 
 use super::scratch::{FormerSettings, Scratch};
@@ -71,18 +72,19 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     }
     let store = args.location.open()?;
     let backup = store.open(args.backup.as_deref()).await?;
-    let catalog = store.catalog(&backup).await?;
-    if catalog.stream(&name).is_none() {
+    let mut catalog = store.catalog(&backup).await?;
+    let Some(id) = catalog.stream(&name).map(|stream| stream.id) else {
         return Err(Failure::new(Exit::NotFound, format!("backup {} has no stream {name}", backup.name())));
-    }
+    };
     check_cluster_key(&catalog, &name, backup.taken_ms, args.cluster_key.as_deref()).await?;
+    remove_policy(&mut catalog, id)?;
 
     let former = FormerSettings {
         cluster_key: args.cluster_key.as_deref(),
         owner: name.namespace().and_then(|namespace| namespace.split_once('.')),
     };
     let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let started = unless_interrupted(Box::pin(Scratch::start(&store, &backup, &parent, former)));
+    let started = unless_interrupted(Box::pin(Scratch::start(&store, &backup, catalog, &parent, former)));
     let scratch = waiting("unpacking the backup".into(), started).await?;
     let copied = unless_interrupted(Box::pin(copy(&scratch, &args, &client, new_name)));
     let copied = waiting("copying the stream".into(), copied).await;
@@ -112,6 +114,16 @@ async fn check_cluster_key(
         Some(file) => format!("--cluster-key {} is not the key that stream {name} was encrypted with", file.display()),
         None => format!("stream {name} is or was encrypted: give the old cluster's key with --cluster-key"),
     }))
+}
+
+/// The stream's policy could deny the temporary node's user, for example because that has no TLS. No policy is copied.
+fn remove_policy(catalog: &mut Catalog, stream: StreamId) -> Result<(), Failure> {
+    if catalog.policy(stream).is_none() {
+        return Ok(());
+    }
+    let change = AttributeChange::Policy { consumer: None, policy: None };
+    let command = CatalogCommand::ChangeAttributes(ChangeAttributes { at_ms: 0, stream, change });
+    catalog.apply(&command).map(drop).map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// Returns the number of records.
