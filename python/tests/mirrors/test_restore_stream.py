@@ -81,6 +81,22 @@ def test_tiered_records_come_back_too(tmp_path, second):
         assert (traced["headers"], traced["producer_time"]) == ([{"key": "traceparent", "value": b"00-1-2-01"}], SENT)
 
 
+def test_a_stream_with_an_accepted_loss_is_refused_before_anything_is_created(tmp_path):
+    bucket = tmp_path / "bucket"
+    bucket.mkdir()
+    with Site(tmp_path / "site", flags=[f"--object-store={bucket.as_uri()}"]) as site:
+        orders = site.create("orders", 1)
+        for numbers in (range(10), range(10, 20), range(20, 30)):
+            write(orders, numbers)
+            site.evict(orders)
+        sorted(bucket.glob("*/*/0*"))[1].unlink()
+        site.run("storage", "accept-loss", "orders", "--yes")
+        site.run("backup", "create", tmp_path / "backup")
+        refusal = site.refused("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")
+        assert "`braid restore`" in refusal
+        assert "restored" not in site.run("stream", "list")
+
+
 def test_another_accounts_stream_comes_back(tmp_path):
     name = "111122223333.us-east-1/orders"
     with Site(tmp_path / "site", secured=True) as site:

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_admin::text::counted;
+use braid_backup::{Backup, Store, verify};
 use braid_client::{Client, StreamSettings};
 use braid_mirror::{Options, Site, StreamCopy, TransferMemory, promote_by_force};
 use braid_stream::catalog::Catalog;
@@ -77,6 +78,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         return Err(Failure::new(Exit::NotFound, format!("backup {} has no stream {name}", backup.name())));
     };
     check_cluster_key(&catalog, &name, backup.taken_ms, args.cluster_key.as_deref()).await?;
+    check_losses(&store, &backup, &name).await?;
     remove_policy(&mut catalog, id)?;
 
     let former = FormerSettings {
@@ -114,6 +116,21 @@ async fn check_cluster_key(
         Some(file) => format!("--cluster-key {} is not the key that stream {name} was encrypted with", file.display()),
         None => format!("stream {name} is or was encrypted: give the old cluster's key with --cluster-key"),
     }))
+}
+
+/// A mirror's shard has no holes: it gets past lost records only by giving up all earlier ones.
+async fn check_losses(store: &Store, backup: &Backup, name: &StreamName) -> Result<(), Failure> {
+    if backup.groups.iter().all(|group| group.lost.is_empty()) {
+        return Ok(());
+    }
+    let contents = waiting("reading the backup".into(), verify(store, backup)).await?;
+    if !contents.lost.contains(name) {
+        return Ok(());
+    }
+    let why = format!("stream {name} lacks the records of lost objects, so it can't be restored by itself");
+    let advice =
+        "Nothing was changed. Choose a backup from before the loss, or make a new cluster with `braid restore`.";
+    Err(Failure::new(Exit::Refused, why).hint(advice))
 }
 
 /// The stream's policy could deny the temporary node's user, for example because that has no TLS. No policy is copied.
