@@ -1,7 +1,7 @@
 """One stream of a backup, into a running cluster."""
 
 import json
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 
 import boto3
 import pytest
@@ -121,3 +121,12 @@ def test_the_streams_policy_does_not_block_its_restore(tmp_path, first, orders):
     kinesis.put_resource_policy(ResourceARN=arn, Policy=json.dumps({"Statement": [deny]}))
     first.run("backup", "create", tmp_path / "backup")
     assert first.json("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")["records"] == 10
+
+
+def test_an_extended_retention_stops_at_the_ceiling_with_a_warning(tmp_path, first):
+    write(first.create("orders", retention=timedelta(days=7)), range(10))
+    first.run("backup", "create", tmp_path / "backup")
+    first.restart_hours_later()
+    done = first.attempt("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")
+    assert done.returncode == 0 and "so the stream has 7d: records from before" in done.stderr, done
+    assert len(first.run("get", "restored", "--lines").split()) == 10

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use braid_admin::text::counted;
 use braid_backup::{Backup, Store, verify};
-use braid_client::{Client, StreamSettings};
-use braid_mirror::{Options, Site, StreamCopy, TransferMemory, promote_by_force};
+use braid_client::{Client, ErrorKind, StreamSettings};
+use braid_env::time::wall_ms;
+use braid_mirror::{MirrorError, Options, Site, StreamCopy, TransferMemory, promote_by_force};
 use braid_stream::catalog::Catalog;
 use braid_stream::catalog_command::{AttributeChange, ChangeAttributes};
 use braid_stream::{CatalogCommand, StreamId, StreamName};
@@ -25,8 +26,8 @@ use crate::commands::mirror::failure;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::interrupt::unless_interrupted;
-use crate::output::{Format, print_result, waiting};
-use crate::units::time::parse_duration;
+use crate::output::{Format, print_result, print_warning, waiting};
+use crate::units::time::{duration_text, parse_duration, utc};
 
 const MEMORY_BYTES: u64 = 128 << 20;
 const POLL: Duration = Duration::from_millis(100);
@@ -52,7 +53,7 @@ pub struct Args {
     /// The backup's name [default: the newest one]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
-    /// Its retention. Older records are not restored [default: the old one, extended by the backup's age]
+    /// Its retention. Older records are not restored [default: the old one, extended by the backup's age, up to the ceiling]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     retention: Option<Duration>,
     /// The old cluster's cluster_key, if the stream is encrypted
@@ -61,6 +62,19 @@ pub struct Args {
     /// Where to unpack the backup [default: the system's temporary directory]
     #[arg(long, value_name = "DIRECTORY")]
     scratch: Option<PathBuf>,
+}
+
+/// What the backup's catalog says about the copy.
+#[derive(Copy, Clone)]
+struct Plan {
+    /// The retention in case the cluster refuses the extended one.
+    fallback_retention: Option<Duration>,
+}
+
+struct Copied {
+    records: u64,
+    /// Set if the stream got the plan's fallback.
+    capped_retention: Option<Duration>,
 }
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -80,6 +94,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     check_cluster_key(&catalog, &name, backup.taken_ms, args.cluster_key.as_deref()).await?;
     check_losses(&store, &backup, &name).await?;
     remove_policy(&mut catalog, id)?;
+    let plan = Plan { fallback_retention: fallback_retention(&args, &catalog, backup.taken_ms) };
 
     let former = FormerSettings {
         cluster_key: args.cluster_key.as_deref(),
@@ -88,13 +103,16 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let started = unless_interrupted(Box::pin(Scratch::start(&store, &backup, catalog, &parent, former)));
     let scratch = waiting("unpacking the backup".into(), started).await?;
-    let copied = unless_interrupted(Box::pin(copy(&scratch, &args, &client, new_name)));
+    let copied = unless_interrupted(Box::pin(copy(&scratch, &args, plan, &client, new_name)));
     let copied = waiting("copying the stream".into(), copied).await;
     let removed = scratch.remove().await;
     let left = |failure: Failure| {
         failure.hint(format!("If a part of stream {new_name} was left, delete it before you try again."))
     };
-    let records = copied.map_err(left)?;
+    let Copied { records, capped_retention } = copied.map_err(left)?;
+    if let Some(retention) = capped_retention {
+        warn_of_capped_retention(retention, format);
+    }
     let line = format!("Restored stream {new_name} from {}: {}.", backup.name(), counted(records, "record"));
     print_result(format, &line, json!({ "stream": new_name, "backup": backup.name(), "records": records }))?;
     removed
@@ -143,17 +161,31 @@ fn remove_policy(catalog: &mut Catalog, stream: StreamId) -> Result<(), Failure>
     catalog.apply(&command).map(drop).map_err(|error| Failure::failed(error.to_string()))
 }
 
-/// Returns the number of records.
-async fn copy(scratch: &Scratch, args: &Args, client: &Client, new_name: &str) -> Result<u64, Failure> {
+/// The ceiling of the backup's cluster: only operators may ask the running one for its own. `None` if no record would be left.
+fn fallback_retention(args: &Args, catalog: &Catalog, taken_ms: u64) -> Option<Duration> {
+    let ceiling_ms = catalog.cluster()?.settings.retention_ms_max;
+    let keeps_records = wall_ms() < taken_ms + ceiling_ms;
+    (args.retention.is_none() && keeps_records).then_some(Duration::from_millis(ceiling_ms))
+}
+
+fn warn_of_capped_retention(retention: Duration, format: Format) {
+    let since = utc(wall_ms().saturating_sub(retention.as_millis() as u64));
+    let warning = format!(
+        "the cluster allows no retention that keeps all of the backup's records, so the stream has {}: records from before \
+         {since} have expired. To get them, raise retention_ceiling_hours and restore the stream again",
+        duration_text(retention)
+    );
+    print_warning(&warning, format);
+}
+
+async fn copy(scratch: &Scratch, args: &Args, plan: Plan, client: &Client, new_name: &str) -> Result<Copied, Failure> {
     scratch.operator.finalize_upgrade().await?;
     let source = Site::new(&scratch.owner, &args.stream);
     // The backup may be one of a second site.
-    promote_by_force(&source).await.map_err(failure)?;
+    let promoted = promote_by_force(&source).await.map_err(failure)?;
+    let extended_retention = Duration::from_millis(promoted.settings.retention_ms);
     if let Some(retention) = args.retention {
-        let mut settings = StreamSettings::default();
-        settings.retention = Some(retention);
-        scratch.owner.stream(&args.stream).update(settings).await?;
-        source.active().await.map_err(failure)?;
+        set_retention(scratch, &args.stream, retention).await?;
     }
 
     let target = Site::new(client, new_name);
@@ -165,19 +197,40 @@ async fn copy(scratch: &Scratch, args: &Args, client: &Client, new_name: &str) -
         own_cluster: None,
         memory: Arc::new(TransferMemory::new(MEMORY_BYTES).share()),
     };
-    let created = StreamCopy::new(source.clone(), target.clone(), options.clone()).create().await;
-    let promoted_term = Some(created.map_err(failure)?.term);
-    let copy = StreamCopy::new(source, target, Options { promoted_term, ..options });
+    let creation = StreamCopy::new(source.clone(), target.clone(), options.clone());
+    let mut created = creation.create().await;
+    let is_invalid =
+        matches!(&created, Err(MirrorError::Call { error, .. }) if error.kind() == ErrorKind::InvalidArgument);
+    let shorter_retention = plan.fallback_retention.filter(|fallback| *fallback < extended_retention);
+    let capped_retention = if is_invalid { shorter_retention } else { None };
+    if let Some(retention) = capped_retention {
+        set_retention(scratch, &args.stream, retention).await?;
+        created = creation.create().await;
+    }
+    let mirror = created.map_err(failure)?;
+
+    let copy = StreamCopy::new(source, target, Options { promoted_term: Some(mirror.term), ..options });
+    run_until_promoted(&copy).await.map_err(failure)?;
+    Ok(Copied { records: copy.status().records, capped_retention })
+}
+
+async fn set_retention(scratch: &Scratch, stream: &str, retention: Duration) -> Result<(), Failure> {
+    scratch.owner.stream(stream).update(StreamSettings::default().retention(retention)).await?;
+    Site::new(&scratch.owner, stream).active().await.map(drop).map_err(failure)
+}
+
+/// Fails at the first problem that the copy reports.
+async fn run_until_promoted(copy: &StreamCopy) -> Result<(), MirrorError> {
     let problem = async {
         loop {
             match copy.status().problem {
-                Some(problem) => return failure(problem),
+                Some(problem) => return problem,
                 None => tokio::time::sleep(POLL).await,
             }
         }
     };
     tokio::select! {
-        () = copy.run() => Ok(copy.status().records),
-        failure = problem => Err(failure),
+        () = copy.run() => Ok(()),
+        problem = problem => Err(problem),
     }
 }
