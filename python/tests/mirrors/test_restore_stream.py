@@ -130,3 +130,14 @@ def test_an_extended_retention_stops_at_the_ceiling_with_a_warning(tmp_path, fir
     done = first.attempt("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")
     assert done.returncode == 0 and "so the stream has 7d: records from before" in done.stderr, done
     assert len(first.run("get", "restored", "--lines").split()) == 10
+
+
+def test_a_restore_beyond_the_quota_says_what_it_needs_and_leaves_nothing(tmp_path, first, orders):
+    write(orders, range(10))
+    first.run("backup", "create", tmp_path / "backup")
+    orders.delete()
+    restore = ("backup", "restore-stream", tmp_path / "backup", "orders")
+    first.run("access", "quota", "000000000000", "--shards", "2")
+    assert "one more shard" in first.refused(*restore)
+    first.run("access", "quota", "000000000000", "--shards", "3")
+    assert first.json(*restore)["records"] == 10

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use braid_admin::text::counted;
 use braid_backup::{Backup, Store, verify};
-use braid_client::{Client, ErrorKind, StreamSettings};
+use braid_client::{Client, ErrorKind, Reason, StreamSettings};
 use braid_env::time::wall_ms;
 use braid_mirror::{MirrorError, Options, Site, StreamCopy, TransferMemory, promote_by_force};
 use braid_stream::catalog::Catalog;
@@ -209,8 +209,15 @@ async fn copy(scratch: &Scratch, args: &Args, plan: Plan, client: &Client, new_n
     }
     let mirror = created.map_err(failure)?;
 
-    let copy = StreamCopy::new(source, target, Options { promoted_term: Some(mirror.term), ..options });
-    run_until_promoted(&copy).await.map_err(failure)?;
+    let copy = StreamCopy::new(source, target.clone(), Options { promoted_term: Some(mirror.term), ..options });
+    if let Err(problem) = run_until_promoted(&copy).await {
+        // A read-only part would only keep the name taken. If this fails too, the caller's hint says what to do.
+        let is_unfinished = target.active().await.is_ok_and(|stream| stream.mirror == Some(mirror));
+        if is_unfinished && client.delete_stream(new_name).await.is_ok() {
+            let _ = client.wait_deleted(new_name).await;
+        }
+        return Err(explain(problem));
+    }
     Ok(Copied { records: copy.status().records, capped_retention })
 }
 
@@ -233,4 +240,13 @@ async fn run_until_promoted(copy: &StreamCopy) -> Result<(), MirrorError> {
         () = copy.run() => Ok(()),
         problem = problem => Err(problem),
     }
+}
+
+fn explain(problem: MirrorError) -> Failure {
+    let is_limit = matches!(&problem, MirrorError::Call { error, .. } if error.reason() == Some(Reason::LimitExceeded));
+    if !is_limit {
+        return failure(problem);
+    }
+    let advice = "While it is restored, a stream needs one more shard than it ever had: see `braid access quota`.";
+    failure(problem).and(&Failure::failed(advice))
 }
