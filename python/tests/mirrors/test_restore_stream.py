@@ -141,3 +141,15 @@ def test_a_restore_beyond_the_quota_says_what_it_needs_and_leaves_nothing(tmp_pa
     assert "one more shard" in first.refused(*restore)
     first.run("access", "quota", "000000000000", "--shards", "3")
     assert first.json(*restore)["records"] == 10
+
+
+def test_records_that_were_encrypted_are_not_restored_in_plain_text(tmp_path, first, orders):
+    first.run("stream", "update", "orders", "--encrypt", "on")
+    first.run("put", "orders", "card-4111")
+    first.run("stream", "update", "orders", "--encrypt", "off", "--compression", "off")
+    first.run("backup", "create", tmp_path / "backup")
+    restore = ("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")
+    first.run(*restore, "--cluster-key", first.directory / "cluster.key")
+    assert first.run("get", "restored", "--lines") == "card-4111\n"
+    first.run("backup", "create", tmp_path / "later")
+    assert not [path for path in (tmp_path / "later/files").iterdir() if b"card-4111" in path.read_bytes()]

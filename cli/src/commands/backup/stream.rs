@@ -69,6 +69,8 @@ pub struct Args {
 struct Plan {
     /// The retention in case the cluster refuses the extended one.
     fallback_retention: Option<Duration>,
+    /// Whether its encryption was turned off. A mirror would store the encrypted records in plain text.
+    was_encrypted: bool,
 }
 
 struct Copied {
@@ -94,7 +96,13 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     check_cluster_key(&catalog, &name, backup.taken_ms, args.cluster_key.as_deref()).await?;
     check_losses(&store, &backup, &name).await?;
     remove_policy(&mut catalog, id)?;
-    let plan = Plan { fallback_retention: fallback_retention(&args, &catalog, backup.taken_ms) };
+    let plan = Plan {
+        fallback_retention: fallback_retention(&args, &catalog, backup.taken_ms),
+        was_encrypted: catalog
+            .missing_cluster_key(|_| false, backup.taken_ms)
+            .formerly_encrypted
+            .contains(&name.to_string()),
+    };
 
     let former = FormerSettings {
         cluster_key: args.cluster_key.as_deref(),
@@ -112,6 +120,13 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let Copied { records, capped_retention } = copied.map_err(left)?;
     if let Some(retention) = capped_retention {
         warn_of_capped_retention(retention, format);
+    }
+    if plan.was_encrypted {
+        let undo = format!("braid stream update {new_name} --encrypt off");
+        print_warning(
+            &format!("the stream was once encrypted, so it is now. To store new records in plain text: {undo}"),
+            format,
+        );
     }
     let line = format!("Restored stream {new_name} from {}: {}.", backup.name(), counted(records, "record"));
     print_result(format, &line, json!({ "stream": new_name, "backup": backup.name(), "records": records }))?;
@@ -184,6 +199,9 @@ async fn copy(scratch: &Scratch, args: &Args, plan: Plan, client: &Client, new_n
     // The backup may be one of a second site.
     let promoted = promote_by_force(&source).await.map_err(failure)?;
     let extended_retention = Duration::from_millis(promoted.settings.retention_ms);
+    if plan.was_encrypted {
+        scratch.owner.encrypt_stream(&args.stream, true).await?;
+    }
     if let Some(retention) = args.retention {
         set_retention(scratch, &args.stream, retention).await?;
     }
