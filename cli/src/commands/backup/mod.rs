@@ -244,6 +244,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
             "node": node.0, "cluster": cluster.to_string(), "backup": backup.name(), "groups": groups,
             "retention_extended_hours": longer.as_secs() / 3_600,
             "access_keys": revived.access_keys_json(), "things": revived.things_json(),
+            "rights": revived.rights_json(),
             "paused_resources": paused,
             "missing_cluster_key": (!missing.is_empty()).then(|| missing.to_string()),
         }))?);

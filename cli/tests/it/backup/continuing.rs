@@ -6,6 +6,7 @@ use std::time::Duration;
 use braid_client::{Checkpoint, Client, ConsumerOptions, Error, GroupOptions, PutRecord, Record};
 use braid_jepsen::cluster::{BOUND, Cluster, KEY};
 use braid_node::ClusterKeys;
+use serde_json::json;
 
 use super::{BINARY, braid};
 
@@ -34,6 +35,7 @@ async fn nobody_skips_new_records_and_a_wrong_cluster_key_is_named() {
     run(&old, &["stream", "update", "secret", "--encrypt", "on"], 0);
     run(&old, &import, 0);
     run(&old, &["access", "user", "set", "ann", "--allow", "kinesis:*"], 0);
+    run(&old, &["access", "role", "set", "web", "--allow", "kinesis:*"], 0);
     let access_key = run(&old, &["access", "key", "create", "ann"], 0);
     let client = old.client().await;
     put(&client, &["kept"]).await;
@@ -73,7 +75,11 @@ async fn restore_with_a_wrong_key(cluster: &mut Cluster, backups: &str, access_k
     assert!(code == 4 && why.contains(&unusable), "{code}: {why}");
     let (why, _) = restore(&["--allow-missing-cluster-key", "--cluster", &"f".repeat(32)]).expect_err("an invented id");
     assert!(why.contains("was not printed by a restore"), "{why}");
-    assert_eq!(restore(&["--allow-missing-cluster-key"]).expect("a restore")["access_keys"][0]["id"], access_key);
+    let report = restore(&["--allow-missing-cluster-key"]).expect("a restore");
+    assert_eq!(report["access_keys"][0]["id"], access_key);
+    let rights =
+        json!([{ "kind": "role", "name": "000000000000/web" }, { "kind": "user", "name": "000000000000/ann" }]);
+    assert_eq!(report["rights"], rights);
     cluster.start_all().await;
     assert!(run(cluster, &["doctor", "-o", "json"], 4).contains(&unusable));
     for command in ["get", "tail"] {
