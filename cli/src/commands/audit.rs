@@ -36,12 +36,12 @@ pub enum Command {
     /// Check that nothing in the audit log was changed, added or left out
     ///
     /// Example:
-    ///   braid audit verify --cluster-key cluster.key --seen last-check.json
+    ///   braid audit verify --cluster-key cluster.key* --seen last-check.json
     #[command(verbatim_doc_comment)]
     Verify {
-        /// The cluster's key, to check the nodes' signatures, too
-        #[arg(long, value_name = "FILE")]
-        cluster_key: Option<PathBuf>,
+        /// The cluster's key, to check the nodes' signatures, too. Add the files that its rotations have saved
+        #[arg(long, value_name = "FILE", num_args = 1..)]
+        cluster_key: Vec<PathBuf>,
         /// Check that the newest events of the last check are still there; then write those of this check to the file
         ///
         /// Without it, nobody notices if the end of the log is cut off. Keep the file where the log's enemies can't change it.
@@ -70,20 +70,13 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         }
         Command::Export => read(&client, whole(), |record| Ok(crate::output::print_data(&record.data)?)).await,
         Command::Verify { cluster_key, seen } => {
-            let keys = match &cluster_key {
-                None => None,
-                Some(path) => {
-                    let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-                    let text = braid_env::text::read_blocking(path).map_err(|e| wrong(e.to_string()))?;
-                    Some(ClusterKeys::parse(&text).map_err(wrong)?)
-                }
-            };
+            let keys = cluster_key.iter().map(|path| read_keys(path)).collect::<Result<Vec<_>, _>>()?;
             let mut checked = Checked {
                 before: seen.as_deref().map(read_seen).transpose()?.unwrap_or_default(),
                 ..Checked::default()
             };
             read(&client, whole(), |record| {
-                checked.take(&String::from_utf8_lossy(&record.data), keys.as_ref());
+                checked.take(&String::from_utf8_lossy(&record.data), &keys);
                 Ok(())
             })
             .await?;
@@ -94,9 +87,15 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 let text = serde_json::to_string_pretty(&checked.chains).expect("text and numbers");
                 std::fs::write(&path, text).map_err(|e| Failure::usage(format!("{}: {e}", path.display())))?;
             }
-            checked.print(keys.is_some(), format)
+            checked.print(!keys.is_empty(), format)
         }
     }
+}
+
+fn read_keys(path: &Path) -> Result<ClusterKeys, Failure> {
+    let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+    let text = braid_env::text::read_blocking(path).map_err(|e| wrong(e.to_string()))?;
+    ClusterKeys::parse(&text).map_err(wrong)
 }
 
 /// From the beginning to the present end.
@@ -164,18 +163,21 @@ struct Checked {
     oldest: Option<String>,
     /// How the chains ended at the last check. Removed when they are found as they were.
     before: Ends,
+    /// Whether none of the given keys has signed some event.
+    has_unsigned: bool,
     problems: Vec<String>,
 }
 
 impl Checked {
-    fn take(&mut self, line: &str, keys: Option<&ClusterKeys>) {
+    fn take(&mut self, line: &str, key_files: &[ClusterKeys]) {
         let event: Value = serde_json::from_str(line).unwrap_or_default();
         let text = |name: &str| event[name].as_str().unwrap_or_default().to_string();
         let (Some(nth), chain) = (event["nth"].as_u64(), text("chain")) else {
             return self.problems.push(format!("this is no event: {}", escaped(line)));
         };
         let place = format!("event {nth} of node {} ({})", event["node"], text("eventTime"));
-        if keys.is_some_and(|keys| !keys.has_signed(line)) {
+        if !key_files.is_empty() && !key_files.iter().any(|keys| keys.has_signed(line)) {
+            self.has_unsigned = true;
             self.problems.push(format!("{place} was not signed by a node of this cluster"));
         }
         if let Some(Last { nth: last, hash: previous, .. }) = self.chains.get(&chain) {
@@ -215,15 +217,15 @@ impl Checked {
     }
 
     fn print(self, signed: bool, format: Format) -> Result<(), Failure> {
-        let Checked { events, lost, problems, .. } = self;
+        let Checked { events, lost, has_unsigned, problems, .. } = self;
         if format == Format::Json {
             print_json(&json!({ "events": events, "lost": lost, "signatures": signed, "problems": problems }))?;
         } else {
             problems.iter().try_for_each(|it| print_line(it))?;
             let signatures = match (signed, problems.is_empty()) {
                 (true, true) => ", signed by this cluster's nodes",
-                (true, false) if events > 0 && problems.len() as u64 >= events => {
-                    "; is --cluster-key this cluster's key?"
+                (true, false) if has_unsigned => {
+                    "; does --cluster-key name this cluster's key, and the files that its rotations have saved?"
                 }
                 (true, false) => "",
                 (false, _) => "; signatures are checked only with --cluster-key",
@@ -247,7 +249,7 @@ mod tests {
 
     fn problems(lines: &[&str]) -> Vec<String> {
         let mut checked = Checked::default();
-        lines.iter().for_each(|line| checked.take(line, None));
+        lines.iter().for_each(|line| checked.take(line, &[]));
         checked.problems
     }
 
@@ -262,7 +264,7 @@ mod tests {
         let third = line(2, 3, &hash_of(&second));
         let check = |before: &Ends, lines: &[&String]| {
             let mut checked = Checked { before: before.clone(), ..Checked::default() };
-            lines.iter().for_each(|line| checked.take(line, None));
+            lines.iter().for_each(|line| checked.take(line, &[]));
             checked.compare();
             (checked.chains, checked.problems)
         };

@@ -285,6 +285,13 @@ fn the_clusters_key_is_rotated_and_no_node_uses_it_early() {
     (1..=3).for_each(|id| operator.copy("cluster.key", id));
     site.restart_all_and_find_each_record_once();
     operator.until_step(ROTATE, "done", &[]);
+
+    // As after two rotations, no single file has the keys of all events.
+    let mut files = fs::read_dir(dir.path().join("orders")).unwrap().map(|entry| entry.unwrap().path());
+    let saved = files.find(|path| path.to_string_lossy().contains("cluster.key.before-")).unwrap();
+    fs::write(dir.path().join("old.key"), fs::read_to_string(saved).unwrap().lines().next_back().unwrap()).unwrap();
+    operator.until_ok("audit verify --cluster-key orders/cluster.key old.key");
+    operator.refused("audit verify --cluster-key orders/cluster.key", "rotations have saved");
 }
 
 #[test]

@@ -171,8 +171,7 @@ def test_users_are_made_and_the_ca_and_the_clusters_key_are_replaced(site):
     operator.enter("braid get clicks -n 1 --key-file ann.key")
 
     tail, verify, tag = steps("security.md#the-audit-log")
-    [both_keys] = site.folder.glob("cluster.key.before-*")
-    operator.do(verify, {"orders/cluster.key": both_keys})
+    operator.do(verify)
     operator.do(tag)
     operator.watch(tail, "ann")
     site.restart_all_and_find_each_record_once()
