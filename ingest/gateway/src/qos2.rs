@@ -18,7 +18,7 @@ use braid_env::random;
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
@@ -28,8 +28,8 @@ use crate::producers::{BUFFERED_BYTES_MAX, DELIVERY_TIMEOUT};
 use crate::refusal::Refusal;
 use crate::router::Receipt;
 
-/// A stream's refusal is repeated for this long before a new producer tries. The cluster remembers each producer's name for a day.
-const REFUSAL_VALID: Duration = Duration::from_secs(30);
+/// After a final refusal, the next producer waits this long. The cluster remembers each producer's name for a day or more.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 /// The cache of fenced producers is emptied when it has more than this many.
 const FENCED_KEPT: usize = 64;
 
@@ -207,13 +207,14 @@ impl Writers {
     /// Returns the stream's writer. Its producer is open before a session names it: otherwise it could open after another
     /// gateway has fenced it.
     async fn writer(&self, stream: &str) -> Result<Arc<Writer>, Refusal> {
+        if let Some(at) = self.refused_at(stream) {
+            sleep_until(at + REFUSAL_PAUSE).await;
+        }
         let slot = {
             let mut by_stream = self.by_stream.lock().unwrap();
             let slot = by_stream.entry(stream.to_owned()).or_default();
-            match slot.get().and_then(|writer| writer.failure.get()) {
-                Some((at, refusal @ Refusal::Failed(_))) if at.elapsed() < REFUSAL_VALID => return Err(refusal.clone()),
-                Some(_) => *slot = Arc::default(),
-                None => {}
+            if slot.get().is_some_and(|writer| writer.failure.get().is_some()) {
+                *slot = Arc::default();
             }
             slot.clone()
         };
@@ -227,6 +228,13 @@ impl Writers {
             Ok(Arc::new(Writer { stream: stream.to_owned(), name, queue, failure }))
         };
         slot.get_or_try_init(start).await.cloned()
+    }
+
+    /// When a final refusal has ended the stream's producer. That refusal says nothing about other records.
+    fn refused_at(&self, stream: &str) -> Option<Instant> {
+        let by_stream = self.by_stream.lock().unwrap();
+        let (at, refusal) = by_stream.get(stream)?.get()?.failure.get()?;
+        matches!(refusal, Refusal::Failed(_)).then_some(*at)
     }
 
     async fn has_stored(&self, intent: &Intent) -> Result<bool, Refusal> {

@@ -10,7 +10,7 @@ import time
 import unittest
 from contextlib import chdir
 
-from fleet import ROOT, Fleet, Gateway, Program, eventually
+from fleet import ROOT, Device, Fleet, Gateway, Program, eventually
 from remote import proxy
 from telemetry import Probe
 
@@ -137,6 +137,23 @@ class Telemetry(unittest.TestCase):
         fleet.run("braid thing update bold --policy all-topics")
         fleet.run(f"bash -c 'braid device --config bold.toml --publish < {refused}'")
         self.assertEqual(probe.drained()[2:], [{"n": 2, "time": str(TAKEN_MS)}])
+
+    def test_the_refusal_of_one_record_is_not_given_to_others(self) -> None:
+        fleet = self.fleet
+        probe = Probe(fleet, "modest", self.gateway.mqtt)
+        probe.send([probe.request(0)])
+        probe.drained()
+        fleet.run("braid stream update modest --max-record-bytes 4KiB")
+        other = Device(fleet, "modest", self.gateway.mqtt, "modest.other")
+        self.addCleanup(other.close)
+
+        def is_refused() -> bool:
+            self.assertEqual(other.publish(probe.topic, {"pad": "x" * 5_000}, qos=2), "Success")
+            return "modest.other" in fleet.run("braid rule errors modest", None)
+
+        eventually("the refusal of a large record", is_refused)
+        probe.send([probe.request(1), probe.request(2)])
+        self.assertEqual([record["n"] for record in probe.drained() if "n" in record], [0, 1, 2])
 
 
 if __name__ == "__main__":
