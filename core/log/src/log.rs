@@ -409,7 +409,8 @@ impl Log {
         hollow::refill(self, segment, refill).await
     }
 
-    /// Begins a new segment if appends still go to this one, which then counts as full.
+    /// Begins a new segment if appends still go to this one, which then counts as full. After that, a corrupt entry in it
+    /// no longer keeps the log from opening.
     pub async fn seal(&self, segment: SegmentSeq) -> io::Result<()> {
         let sealed = self.core().enqueue(|log| {
             // A batch begins with a Mark, which may already need a new segment.
@@ -419,7 +420,9 @@ impl Log {
             }
             Ok(log.wait_done())
         })?;
-        settle(sealed).await
+        settle(sealed).await?;
+        // Until its successor has a frame, recovery reads all of a segment, and refuses a corrupt one.
+        self.flush().await
     }
 
     /// The segment that contains the live entry `index`. Known as soon as `append` has returned.

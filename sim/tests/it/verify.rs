@@ -127,8 +127,8 @@ fn intact_records_repair_one_or_two_replicas_whichever_leads() {
 
 #[test]
 fn corrupt_files_are_repaired_although_memory_has_their_records() {
-    // Record 12 is in the last full segment.
-    for (damaged, number) in [(&[2, 3][..], 12), (&[1], 12)] {
+    // Record 12 is in the last full segment, and 17 in the one that is being written.
+    for (damaged, number) in [(&[2, 3][..], 12), (&[1][..], 12), (&[3][..], 17), (&[1][..], 17)] {
         play(manual, async move |stage| {
             stage.prepare().await;
             for node in damaged {

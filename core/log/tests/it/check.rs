@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use braid_env::disk::sim::Survive;
 use braid_log::{Entry, Log, LogIndex, LogOptions, Need, ReadError, SegmentCheck, SegmentInfo};
 
 use crate::support::{DIR, Trial, entry, id, identity};
@@ -43,6 +44,27 @@ fn small_steps_cover_the_whole_file() {
         let steps = finish(&log, SegmentCheck::new(full.seq)).await.unwrap();
         assert_eq!(steps.iter().sum::<u64>(), full.bytes);
         assert!(steps.iter().all(|bytes| *bytes < MIB + 2 * ENTRY_BYTES), "{steps:?}");
+    });
+}
+
+#[test]
+fn a_corrupt_last_segment_that_was_sealed_opens_after_a_power_cut() {
+    let mut trial = Trial::new(1);
+    let last = trial.process(async |trial| {
+        let (log, _) = filled(Path::new(DIR)).await;
+        // No Mark is left to write after the seal.
+        log.flush().await.unwrap();
+        let last = log.segments().pop().unwrap().seq;
+        trial.disk.flip_bit(format!("{DIR}/segment-{:012}", last.0), ENTRY_BYTES / 2, 0);
+        log.seal(last).await.unwrap();
+        last
+    });
+    trial.disk.restart(Survive::Nothing);
+    trial.check_all = false;
+    trial.process(async |trial| {
+        let (log, _) = trial.open().await.unwrap();
+        assert_eq!(log.last_id(), Some(id(1, 49)));
+        assert!(matches!(log.check(last).await, Err(ReadError::Damaged { .. })));
     });
 }
 

@@ -220,10 +220,6 @@ impl Repairs {
         let now = Instant::now();
         let due: Vec<_> = self.notes().segments.iter().filter(|(_, it)| it.again <= now).map(|(seq, _)| *seq).collect();
         for segment in due {
-            // A leader may have sent erased entries, and a quiet group would never fill their segment.
-            if self.has_erased(segment) && self.log.seal(segment).await.is_err() {
-                return;
-            }
             if self.mend(segment).await && self.has_erased(segment) {
                 let voters = voters();
                 self.in_turn(move |this| async move { this.refill(segment, &voters).await }).await;
@@ -269,8 +265,9 @@ impl Repairs {
     }
 
     async fn mend_now(&self, segment: SegmentSeq) -> bool {
-        // The segment that is being written gets its turn when it is full.
-        if self.log.segments().iter().any(|it| it.seq == segment && !it.sealed) {
+        // Only a full segment can be repaired. A quiet group would never fill this one, and would not open after a restart.
+        let is_open = self.log.segments().iter().any(|it| it.seq == segment && !it.sealed);
+        if is_open && self.log.seal(segment).await.is_err() {
             return false;
         }
         if let Err(why) = self.log.check(segment).await {

@@ -97,7 +97,7 @@ async fn what_is_damaged_at_the_leader_is_given_by_another_replica() {
     let led_by = leads(client.cluster_status(v1::ClusterStatusRequest {}).await.unwrap().into_inner());
     let damaged = usize::try_from(led_by).unwrap() - 1;
 
-    // In the segment that is being written: it can't be repaired before it is full.
+    // In the segment that is being written.
     let files = std::fs::read_dir(cluster.data_dir(damaged).join(format!("groups/{group}"))).unwrap();
     let segments = files.map(|it| it.unwrap().path()).filter(|it| it.to_string_lossy().contains("/segment-"));
     let segment = segments.max().unwrap();
@@ -120,12 +120,12 @@ async fn what_is_damaged_at_the_leader_is_given_by_another_replica() {
         assert!(read.iter().enumerate().all(|(n, it)| *it == format!("{n}-{data}")));
     }
 
-    // The node's status reports the damage, and the node does not get the leadership back.
+    // The node's status reports the repair, and the node does not get the leadership back at once.
+    let repaired = || cluster.node(damaged).groups().replica(GroupId(group))?.status().replica.last_repair;
+    let repair = eventually("the segment to be repaired", repaired).await;
     let mut of_damaged = self::client(&cluster, damaged).await;
     let status = of_damaged.node_status(v1::NodeStatusRequest {}).await.unwrap().into_inner();
-    let told = status.groups.iter().find(|it| it.group == group).unwrap();
-    assert!(told.damaged_reason.contains(segment.to_str().unwrap()), "{told:?}");
-    assert!(status.warnings.iter().any(|it| it.contains("is corrupt here")), "{:?}", status.warnings);
+    assert!(status.warnings.contains(&repair), "{:?}", status.warnings);
     assert_ne!(leads(client.cluster_status(v1::ClusterStatusRequest {}).await.unwrap().into_inner()), led_by);
     let back = v1::TransferLeaderRequest { group, to_node: led_by };
     let status = client.transfer_leader(back).await.unwrap_err();
