@@ -86,16 +86,26 @@ def test_an_import_stops_at_a_failed_record_and_resumes(new_stream):
     assert stored(stream) == list(range(3000))
 
 
+def test_a_rerun_compares_headers_except_for_the_trace(stream):
+    def run(tenant, trace):
+        return stream.import_records([("key", "1", {"tenant": tenant, "Traceparent": trace})], producer="import")
+
+    assert run("acme", "first") == (1, 0)
+    assert run("acme", "second") == (0, 1)
+    with pytest.raises(braid.BraidError, match="other input"):
+        run("globex", "first")
+
+
 def test_the_command_line_and_asyncio_resume_each_other(cluster, stream):
     lines = [json.dumps({"key": f"key-{number}"}) for number in range(30)]
 
     def put(count):
-        command = cluster.command("put", stream.name, "--key-field=key", "--producer=shared")
+        command = cluster.command("put", stream.name, "--key-field=key", "--producer=shared", "--header=a=b")
         subprocess.run(command, input="\n".join(lines[:count]), text=True, timeout=BOUND_S, check=True)
 
     async def source():
         for line in lines[:20]:
-            yield json.loads(line)["key"], line
+            yield json.loads(line)["key"], line, {"a": "b"}
 
     async def resume():
         async with braid.AsyncClient(cluster.endpoints) as client:

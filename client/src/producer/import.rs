@@ -28,6 +28,9 @@ use crate::wire::{self, Unreadable};
 /// An import may hold this much, or twice the producer's buffer. A crash loses no more than the buffer of the run that crashed.
 const HELD_BYTES_MIN: usize = 128 << 20;
 
+/// The checksum leaves out these headers and the producer's time: a rerun has another trace and another clock.
+const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
+
 /// Selects the records of an input that the stream lacks. See [`Producer::import`].
 #[must_use = "call `push` for each record, then `finish`"]
 pub struct Import {
@@ -108,8 +111,9 @@ impl Import {
     /// grow, and may have gaps: line numbers, for example.
     ///
     /// # Errors
-    /// [`Reason::NumberPassed`]: the input differs from the stored one in data, keys or positions. `InvalidArgument`: the position
-    /// does not grow, or the record exceeds a limit. After an error, every call returns it again.
+    /// [`Reason::NumberPassed`]: the input differs from the stored one in data, keys, headers or positions. The headers
+    /// `traceparent` and `tracestate`, and the producer's time, may differ. `InvalidArgument`: the position does not grow, or the
+    /// record exceeds a limit. After an error, every call returns it again.
     pub fn push(&mut self, position: u64, record: PutRecord) -> Result<Vec<PutRecord>, Error> {
         if self.failed.is_none() {
             self.failed = self.take(position, record).err();
@@ -187,7 +191,7 @@ impl Import {
             }
             differs |= reached.contains(slice.numbers.end()) && slice.found.value() != slice.digest;
         }
-        if differs { Err(self.mismatch("differs from it in data, keys or order")) } else { Ok(is_covered) }
+        if differs { Err(self.mismatch("differs from it in data, keys, headers or order")) } else { Ok(is_covered) }
     }
 
     fn hold(&mut self, record: PutRecord) -> Result<(), Error> {
@@ -234,6 +238,23 @@ impl Cursor {
             .chain_update((record.key.len() as u64).to_be_bytes())
             .chain_update(&record.key)
             .chain_update(&record.data)
+            .finalize();
+        self.checksum = (&hash[..]).get_u128();
+        for (name, value) in record.metadata().headers() {
+            if !TRACE_HEADERS.iter().any(|trace| name.eq_ignore_ascii_case(trace)) {
+                self.add_header(name, value);
+            }
+        }
+    }
+
+    /// A header is a link of its own in the chain, with the position 0, which no record has.
+    fn add_header(&mut self, name: &str, value: &[u8]) {
+        let hash = Sha256::new()
+            .chain_update(self.checksum.to_be_bytes())
+            .chain_update(0_u64.to_be_bytes())
+            .chain_update((name.len() as u64).to_be_bytes())
+            .chain_update(name)
+            .chain_update(value)
             .finalize();
         self.checksum = (&hash[..]).get_u128();
     }
@@ -317,6 +338,13 @@ mod tests {
         let golden = [(1 << 64) + 2, 0x2acdbad48a460dcf34e70a78526dbbff].map(u128::to_be_bytes).concat();
         assert_eq!(cursor.encode().0[..], golden);
         assert_eq!(Cursor::decode(&golden, 5), Some(cursor));
+
+        let metadata =
+            crate::Metadata::builder().header("tenant", "acme").header("Traceparent", "00").producer_time_ms(7);
+        let record = PutRecord::new("key", "data").explicit_hash_key(HashKey(4));
+        cursor.checksum = 0;
+        cursor.advance(3, &record.with_metadata(metadata.build().unwrap()));
+        assert_eq!(cursor.checksum, 0x53cc8e2cd1e53327c8ae3548dcaed924);
     }
 
     /// Imports a record per letter; capitals go to the second shard. `lost`: the letters in flight at a crash.

@@ -4,7 +4,7 @@ A record's number is its position in the input, and its bookmark has a hash chai
 of client/src/producer/import.rs, so this client and `braid put --producer` can resume each other's imports.
 Invariant: no record is released before the input has matched the newest stored checksum.
 
-The checksum leaves out headers and the producer's time, because a rerun has other trace ids and another clock.
+The checksum leaves out trace headers and the producer's time, because a rerun has another trace and another clock.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ _BOOKMARK = struct.Struct(">QQ16s")
 # A crash loses no more than the producer's buffer. These are held until the input is verified.
 _HELD_BYTES_MAX = 256 << 20
 _ENTRY_OVERHEAD_BYTES = 400
+_TRACE_HEADERS = (b"traceparent", b"tracestate")
 
 
 class ImportSummary(NamedTuple):
@@ -102,6 +103,8 @@ class Import:
         hashed = md5(key).digest()
         chained = b"".join((self._checksum, position, hashed, key_bytes, key, data))
         self._checksum = hashlib.sha256(chained).digest()[:16]
+        if metadata:
+            self._add_headers(metadata)
         bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)
         entry = Numbered(partition_key, data, self._base + self._position, bookmark, metadata)
         if entry.number > self._newest:
@@ -116,7 +119,7 @@ class Import:
         if entry.number < self._newest:
             return []
         if entry.bookmark != self._expected:
-            raise self._mismatch("differs from it in data, keys or order")
+            raise self._mismatch("differs from it in data, keys, headers or order")
         held, self._held = self._held, []
         return held
 
@@ -125,6 +128,14 @@ class Import:
         if self._base + self._position < self._newest:
             raise self._mismatch(f"ends at {self._position}")
         return ImportSummary(self._position - self._skipped, self._skipped)
+
+    def _add_headers(self, metadata: bytes) -> None:
+        """Each header is a link of its own in the chain, with the position 0, which no record has."""
+        for text, value in _metadata.decode_headers(metadata):
+            name = text.encode()
+            if name.lower() not in _TRACE_HEADERS:
+                chained = b"".join((self._checksum, bytes(8), len(name).to_bytes(8, "big"), name, value))
+                self._checksum = hashlib.sha256(chained).digest()[:16]
 
     def _stored_number(self, hashed: bytes) -> int:
         index = bisect_right(self._starts, hashed) - 1

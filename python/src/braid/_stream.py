@@ -105,8 +105,8 @@ class AsyncStream:
         """Stores each (partition key, data) pair once, however often the program is killed and run again.
 
         A rerun must yield the same records in the same order, and may add more. It skips those that are stored.
-        A record may also be (key, data, headers) or (key, data, headers, producer_time), as for `put`. Those two
-        may differ in a rerun.
+        A record may also be (key, data, headers) or (key, data, headers, producer_time), as for `put`. The time
+        and the headers `traceparent` and `tracestate` may differ in a rerun.
 
         Args:
             producer: The producer's name. Opening it fences earlier runs.

@@ -50,6 +50,7 @@ async fn input_is_stored_as_meant_or_refused() {
     let shell = Shell { cluster, dir: tempfile::tempdir().unwrap() };
     every_skipped_line_is_verified_across_resharding(&shell);
     a_nightly_import_keeps_its_name(&shell);
+    a_rerun_compares_headers_but_not_times_or_traces(&shell);
     partial_records_are_never_skipped(&shell);
     records_without_a_checksum_are_reported(&shell).await;
     saved_files_and_typed_times_are_understood(&shell);
@@ -83,6 +84,15 @@ fn a_nightly_import_keeps_its_name(shell: &Shell) {
     shell.put("nightly --producer p --input-number 2", "x\nd\ne\n", 4, OTHER);
     shell.put("nightly --producer p", "a\nb\n", 4, "has moved on to input number 2");
     assert_eq!(shell.sorted("nightly"), ["a", "b", "c", "d", "e"]);
+}
+
+fn a_rerun_compares_headers_but_not_times_or_traces(shell: &Shell) {
+    shell.run(0, "stream create headed");
+    shell.put("headed --producer p --header tenant=acme", "a\nb\n", 0, "2 acked");
+    shell.put("headed --producer p --header tenant=globex", "a\nb\n", 4, OTHER);
+    shell.put("headed --producer p", "a\nb\n", 4, OTHER);
+    let rerun = "headed --producer p --header tenant=acme --header traceparent=00 --producer-time now";
+    shell.put(rerun, "a\nb\nc\n", 0, "2 stored before, 1 acked");
 }
 
 fn partial_records_are_never_skipped(shell: &Shell) {
