@@ -102,6 +102,8 @@ type Failure = Arc<OnceLock<(Instant, Refusal)>>;
 struct Writer {
     stream: String,
     name: String,
+    /// The stream's limit when the producer was opened. The producer takes no larger record.
+    record_bytes_max: u64,
     queue: Mutex<Queue>,
     failure: Failure,
 }
@@ -143,6 +145,7 @@ impl Staged {
             return Ok(std::future::ready(Ok(())).boxed());
         }
         let writer = writers.writer(stream).await?;
+        writers.check_size(&writer, &record).await?;
         let (done, put) = oneshot::channel();
         self.appends.lock().unwrap().push(StagedAppend { action, writer, append: Append { record, done } });
         Ok(async { Refusal::unless_dropped(put.await.map(Ok))?.await }.boxed())
@@ -220,12 +223,13 @@ impl Writers {
         };
         let start = || async {
             let name = format!("gateway-{:016x}", random::u64());
+            let record_bytes_max = self.record_bytes_max(stream).await?;
             let producer = self.open(stream, &name).await?;
             let failure = Failure::default();
             let (sender, receiver) = mpsc::unbounded_channel();
             tokio::spawn(write_in_order(producer, receiver, failure.clone()));
             let queue = Mutex::new(Queue { last_number: 0, sender });
-            Ok(Arc::new(Writer { stream: stream.to_owned(), name, queue, failure }))
+            Ok(Arc::new(Writer { stream: stream.to_owned(), name, record_bytes_max, queue, failure }))
         };
         slot.get_or_try_init(start).await.cloned()
     }
@@ -235,6 +239,26 @@ impl Writers {
         let by_stream = self.by_stream.lock().unwrap();
         let (at, refusal) = by_stream.get(stream)?.get()?.failure.get()?;
         matches!(refusal, Refusal::Failed(_)).then_some(*at)
+    }
+
+    /// Refuses a record that is too large before it has a number. Later, its refusal would end the producer.
+    async fn check_size(&self, writer: &Writer, record: &PutRecord) -> Result<(), Refusal> {
+        // Headers don't count, because `headers::reserve` leaves them out if it must.
+        let bytes = (record.partition_key().len() + record.data().len()) as u64;
+        if bytes <= writer.record_bytes_max {
+            return Ok(());
+        }
+        // If the limit was raised, the record ends this producer. Its client sends it again, and the next producer takes it.
+        let max = self.record_bytes_max(&writer.stream).await?;
+        if bytes > max {
+            return Err(Refusal::Failed(format!("a record of {bytes} bytes exceeds the stream's {max}")));
+        }
+        Ok(())
+    }
+
+    async fn record_bytes_max(&self, stream: &str) -> Result<u64, Refusal> {
+        let description = Box::pin(self.client.describe_stream(stream)).await.map_err(to_refusal)?;
+        Ok(description.limits.record_bytes_max)
     }
 
     async fn has_stored(&self, intent: &Intent) -> Result<bool, Refusal> {

@@ -155,6 +155,17 @@ class Telemetry(unittest.TestCase):
         probe.send([probe.request(1), probe.request(2)])
         self.assertEqual([record["n"] for record in probe.drained() if "n" in record], [0, 1, 2])
 
+    def test_a_record_that_is_too_large_is_set_aside_until_the_limit_is_raised(self) -> None:
+        fleet = self.fleet
+        probe = Probe(fleet, "wordy", self.gateway.mqtt, stream_flags="--max-record-bytes 4KiB")
+        large = probe.request(1, payload={"n": 1, "pad": "x" * 5_000})
+        self.assertEqual(probe.send([probe.request(0), large, probe.request(2)]), ["200"] * 3)
+        self.assertEqual([record["n"] for record in probe.drained()], [0, 2])
+        self.assertIn("exceeds the stream's 4096", fleet.run("braid rule errors wordy"))
+        fleet.run("braid stream update wordy --max-record-bytes 8KiB")
+        probe.send([large])
+        self.assertEqual([record["n"] for record in probe.drained()], [0, 2, 1])
+
 
 if __name__ == "__main__":
     unittest.main()
