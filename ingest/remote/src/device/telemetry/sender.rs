@@ -20,6 +20,7 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{
     Codec, Connect, ConnectAckReason, Packet, PublishAck2, PublishAck2Reason, PublishAckReason, PublishProperties,
 };
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::Framed;
 use tracing::{info, warn};
@@ -33,7 +34,7 @@ use crate::config::Config;
 /// Two batches are unfinished at a time, and a gateway's Receive Maximum is 100.
 const BATCH_MESSAGES: usize = 50;
 const BATCH_BYTES: usize = 128 << 10;
-/// For a batch on a slow link, or behind the gateway's `publishes_per_s`.
+/// For each packet, not for a batch: on a slow link, a batch would time out again at each attempt.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The user property that has a message's time.
 const TIME_PROPERTY: &str = "taken_ms";
@@ -88,7 +89,8 @@ impl Sender {
         let mut releases = cursor.released_from..cursor.sent_to;
         loop {
             let batch = self.next_batch().await?;
-            let refused = timeout(RESPONSE_TIMEOUT, self.exchange(&mut connection, releases, batch)).await??;
+            let frames = &self.unsent.make_contiguous()[..batch];
+            let refused = exchange(&mut connection, releases, frames, &mut self.published_to).await?;
             releases = 0..0;
             if batch > 0 {
                 releases = self.unsent[0].number..self.unsent[batch - 1].number + 1;
@@ -147,46 +149,6 @@ impl Sender {
         self.unsent.iter().take(count).map(|frame| frame.message.payload.len()).sum()
     }
 
-    /// Releases these messages, and publishes the batch. Returns those that the gateway has refused, each with its reason.
-    async fn exchange(
-        &mut self,
-        connection: &mut Connection,
-        releases: std::ops::Range<u64>,
-        batch: usize,
-    ) -> Result<Vec<(Frame, String)>, Broken> {
-        let mut incomplete = BTreeSet::from_iter(releases.clone().map(packet_id));
-        for packet_id in releases.map(packet_id) {
-            let reason_code = PublishAck2Reason::Success;
-            let release = PublishAck2 { packet_id, reason_code, reason_string: None, properties: Vec::new() };
-            connection.feed(Packet::PublishRelease(release)).await?;
-        }
-        for frame in self.unsent.iter().take(batch) {
-            let is_repeated = frame.number < self.published_to;
-            self.published_to = self.published_to.max(frame.number + 1);
-            connection.feed(to_publish(frame, is_repeated).into()).await?;
-        }
-        SinkExt::<Packet>::flush(connection).await?;
-        let mut refused = Vec::new();
-        let mut received = 0;
-        while received < batch || !incomplete.is_empty() {
-            match next(connection).await? {
-                Packet::PublishComplete(ack) => drop(incomplete.remove(&ack.packet_id)),
-                Packet::PublishReceived(ack)
-                    if received < batch && ack.packet_id == packet_id(self.unsent[received].number) =>
-                {
-                    if !matches!(ack.reason_code, PublishAckReason::Success | PublishAckReason::NoMatchingSubscribers) {
-                        let why = ack.reason_string.map_or_else(|| format!("{:?}", ack.reason_code), String::from);
-                        refused.push((self.unsent[received].clone(), why));
-                    }
-                    received += 1;
-                }
-                Packet::PublishReceived(_) => return Err("a PUBREC is out of order".into()),
-                _ => {}
-            }
-        }
-        Ok(refused)
-    }
-
     async fn wait_for_messages(&self, connection: &mut Connection) -> Result<(), Broken> {
         loop {
             tokio::select! {
@@ -198,6 +160,46 @@ impl Sender {
             }
         }
     }
+}
+
+/// Releases these messages, and publishes the batch. Returns those that the gateway has refused, each with its reason.
+async fn exchange(
+    connection: &mut Framed<impl AsyncRead + AsyncWrite + Unpin, Codec>,
+    releases: std::ops::Range<u64>,
+    batch: &[Frame],
+    published_to: &mut u64,
+) -> Result<Vec<(Frame, String)>, Broken> {
+    let mut incomplete = BTreeSet::from_iter(releases.clone().map(packet_id));
+    for packet_id in releases.map(packet_id) {
+        let reason_code = PublishAck2Reason::Success;
+        let release = PublishAck2 { packet_id, reason_code, reason_string: None, properties: Vec::new() };
+        timeout(RESPONSE_TIMEOUT, connection.feed(Packet::PublishRelease(release))).await??;
+    }
+    for frame in batch {
+        let is_repeated = frame.number < *published_to;
+        *published_to = (*published_to).max(frame.number + 1);
+        timeout(RESPONSE_TIMEOUT, connection.feed(Packet::from(to_publish(frame, is_repeated)))).await??;
+    }
+    timeout(RESPONSE_TIMEOUT, SinkExt::<Packet>::flush(connection)).await??;
+    let mut refused = Vec::new();
+    let mut received = 0;
+    while received < batch.len() || !incomplete.is_empty() {
+        match timeout(RESPONSE_TIMEOUT, next(connection)).await?? {
+            Packet::PublishComplete(ack) => drop(incomplete.remove(&ack.packet_id)),
+            Packet::PublishReceived(ack)
+                if received < batch.len() && ack.packet_id == packet_id(batch[received].number) =>
+            {
+                if !matches!(ack.reason_code, PublishAckReason::Success | PublishAckReason::NoMatchingSubscribers) {
+                    let why = ack.reason_string.map_or_else(|| format!("{:?}", ack.reason_code), String::from);
+                    refused.push((batch[received].clone(), why));
+                }
+                received += 1;
+            }
+            Packet::PublishReceived(_) => return Err("a PUBREC is out of order".into()),
+            _ => {}
+        }
+    }
+    Ok(refused)
 }
 
 fn packet_id(number: u64) -> NonZeroU16 {
@@ -222,11 +224,47 @@ async fn ping(connection: &mut Connection) -> Result<(), Broken> {
     next(connection).await.map(drop)
 }
 
-async fn next(connection: &mut Connection) -> Result<Packet, Broken> {
+async fn next(connection: &mut Framed<impl AsyncRead + Unpin, Codec>) -> Result<Packet, Broken> {
     match connection.next().await.ok_or("the gateway closed the connection; its log says why")??.0 {
         Packet::Disconnect(end) => {
             Err(end.reason_string.map_or_else(|| format!("{:?}", end.reason_code), String::from).into())
         }
         packet => Ok(packet),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rmqtt_codec::v5::PublishAck;
+    use tokio::time::error::Elapsed;
+    use tokio::time::sleep;
+
+    use super::super::frame::Message;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_times_out_only_without_progress() {
+        let (near, far) = tokio::io::duplex(1 << 10);
+        let mut device = Framed::new(near, Codec::default());
+        let mut gateway = Framed::new(far, Codec::default());
+        let message = Message { taken_ms: 0, topic: "soil/probe".into(), payload: vec![0; 2_500] };
+        let batch = Vec::from_iter((0..BATCH_MESSAGES as u64).map(|number| Frame { number, message: message.clone() }));
+        let mut published_to = 0;
+
+        let receive_slowly = async {
+            for frame in &batch {
+                sleep(RESPONSE_TIMEOUT / 10).await;
+                next(&mut gateway).await?;
+                let ack = PublishAck { packet_id: packet_id(frame.number), ..PublishAck::default() };
+                gateway.send(Packet::PublishReceived(ack)).await?;
+            }
+            Ok::<(), Broken>(())
+        };
+        let send = exchange(&mut device, 0..0, &batch, &mut published_to);
+        let (refused, ()) = tokio::try_join!(send, receive_slowly).unwrap();
+        assert!(refused.is_empty());
+
+        let stalled = exchange(&mut device, 0..0, &batch, &mut published_to).await;
+        assert!(stalled.unwrap_err().is::<Elapsed>());
     }
 }
