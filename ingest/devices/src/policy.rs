@@ -142,7 +142,11 @@ pub fn owns(subject: &Subject, action: Action, resource: &str) -> bool {
         // No thing's name has a dot.
         Action::Connect => continues(resource, thing, '.'),
         Action::Publish | Action::RetainPublish | Action::Subscribe | Action::Receive | Action::GetRetainedMessage => {
-            let resource = crate::topic::shared_filter(resource).unwrap_or(resource);
+            // Only in a subscription is `$queue/` or `$share/GROUP/` a prefix. In a topic, it counts as levels.
+            let resource = match crate::topic::shared_filter(resource) {
+                Some(filter) if action == Action::Subscribe => filter,
+                _ => resource,
+            };
             if let Some(rest) = resource.strip_prefix("$aws/things/") {
                 return continues(rest, thing, '/');
             }

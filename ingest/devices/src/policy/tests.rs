@@ -29,6 +29,12 @@ fn a_thing_owns_only_what_has_its_name() {
     for other in others.into_iter().chain(["$aws/rules/pump/farm/other", "$braid/pump", "$aws/rules/r/$aws/pump"]) {
         assert!(!owns(&pump, Action::Subscribe, other), "{other}");
     }
+    for shared in ["$queue/valve/pump", "$share/g/valve/pump"] {
+        assert!(owns(&pump, Action::Subscribe, shared), "{shared}");
+        for action in [Action::Publish, Action::RetainPublish, Action::Receive, Action::GetRetainedMessage] {
+            assert!(!owns(&pump, action, shared), "{action:?} {shared}");
+        }
+    }
     assert!(owns(&pump, Action::Connect, "pump.cli") && !owns(&pump, Action::Connect, "pump-2"));
 }
 
