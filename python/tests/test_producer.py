@@ -139,6 +139,37 @@ def test_threads_share_a_producer(stream):
     assert_once_and_in_order(stored(stream), range(2000))
 
 
+def test_each_thread_hears_of_its_failed_record(stream):
+    with stream.producer() as producer, ThreadPoolExecutor(1) as other, ThreadPoolExecutor(1) as later:
+        stream.delete()
+        producer.put("key", "1")
+        other.submit(producer.put, "key", "2").result()
+        with pytest.raises(braid.DeliveryError):
+            other.submit(producer.flush).result()
+        with pytest.raises(braid.DeliveryError):
+            producer.flush()
+        producer.flush()
+        later.submit(producer.flush).result()
+
+
+def test_each_task_hears_of_its_failed_record(cluster, stream):
+    async def request(producer):
+        await producer.put("key", "1")
+        with pytest.raises(braid.DeliveryError):
+            await producer.flush()
+
+    async def main():
+        async with braid.AsyncClient(cluster.endpoints) as client, client.stream(stream.name).producer() as producer:
+            await client.stream(stream.name).delete()
+            await producer.put("key", "2")
+            await asyncio.create_task(request(producer))
+            with pytest.raises(braid.DeliveryError):
+                await producer.flush()
+            await producer.flush()
+
+    asyncio.run(main())
+
+
 def test_asyncio_puts_keep_their_order_and_survive_a_cancelled_waiter(cluster, stream):
     async def main():
         async with braid.AsyncClient(cluster.endpoints) as client:

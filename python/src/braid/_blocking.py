@@ -7,6 +7,7 @@ import asyncio
 import atexit
 import contextlib
 import functools
+import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from datetime import datetime
@@ -25,7 +26,7 @@ from braid._import import Import, ImportSummary, InputRecord, check_input
 from braid._inbox import Data, DeliveryCallback
 from braid._metadata import Headers
 from braid._options import check_callback, check_wait
-from braid._producer import AsyncProducer, ProducerOptions, check_put_options
+from braid._producer import AsyncProducer, Caller, ProducerOptions, check_put_options
 from braid._reader import AsyncReader
 from braid._rebalancing import Notice
 from braid._records import Batch
@@ -90,8 +91,16 @@ class _Handle(_Wrapper[InnerHandle_co], abc.ABC):
         self.close()
 
 
+class _CallingThread(Caller, threading.local):
+    """Each thread has its own attributes."""
+
+
 class Producer(_Handle[AsyncProducer]):
     """Writes records in batches. Closing it flushes them. Threads and signal handlers may share it."""
+
+    def __init__(self, inner: AsyncProducer) -> None:
+        super().__init__(inner)
+        self._caller = _CallingThread()
 
     def put(
         self,
@@ -119,6 +128,8 @@ class Producer(_Handle[AsyncProducer]):
         if on_delivery is not None or timeout is not None:
             check_put_options(on_delivery, timeout)
         metadata = b"" if headers is None and producer_time is None else _metadata.encode(headers, producer_time)
+        if self._caller.since is None:
+            self._caller.since = self._inner._failed
         delivery = self._inner._inbox.offer(partition_key, data, metadata, on_delivery, 0, b"")
         return delivery or self._enqueue(
             partition_key, data, metadata=metadata, on_delivery=on_delivery, timeout=timeout
@@ -128,12 +139,12 @@ class Producer(_Handle[AsyncProducer]):
         """Waits until all records put so far have an outcome.
 
         Raises:
-            DeliveryError: Some records have failed since the last flush.
+            DeliveryError: Some records have failed since the last flush, or since this thread put its unflushed records.
             TimeoutError: Some records are still on their way after `timeout` seconds.
         """
         check_wait("timeout", timeout)
         _portal.run(self._inner._settle(timeout), timeout)
-        self._inner._raise_failures()
+        self._inner._raise_failures(self._caller)
 
     def close(self, timeout: float | None = None) -> None:
         """Flushes and stops. Records without an outcome after `timeout` seconds fail. Any thread may call it.

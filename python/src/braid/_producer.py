@@ -13,6 +13,7 @@ import contextlib
 import functools
 import math
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -63,6 +64,13 @@ class _Tally(NamedTuple):
     first: BraidError | None = None
 
 
+class Caller:
+    """A thread or task that puts records. It must hear of their failure, even if another one has heard of it."""
+
+    # The tally before its first put since its last flush.
+    since: _Tally | None = None
+
+
 class AsyncProducer(Handle):
     """Writes records in batches. Closing it flushes them."""
 
@@ -96,6 +104,7 @@ class AsyncProducer(Handle):
         self._waiting_puts = 0
         # The loop writes the first, and the application's thread the second.
         self._failed = self._reported = _Tally()
+        self._callers: weakref.WeakKeyDictionary[object, Caller] = weakref.WeakKeyDictionary()
         self._keeper = asyncio.create_task(self._drain_when_cancelled())
         self._dispatch()
         _exit.register(self._flush_at_exit)
@@ -126,6 +135,8 @@ class AsyncProducer(Handle):
         if on_delivery is not None or timeout is not None:
             check_put_options(on_delivery, timeout)
         metadata = b"" if headers is None and producer_time is None else _metadata.encode(headers, producer_time)
+        caller = self._caller()
+        caller.since = caller.since or self._failed
         if not self._waiting_puts and (
             delivery := self._inbox.offer(partition_key, data, metadata, on_delivery, 0, b"")
         ):
@@ -136,12 +147,12 @@ class AsyncProducer(Handle):
         """Waits until all records put so far have an outcome.
 
         Raises:
-            DeliveryError: Some records have failed since the last flush.
+            DeliveryError: Some records have failed since the last flush, or since this task put its unflushed records.
             TimeoutError: Some records are still on their way after `timeout` seconds.
         """
         check_wait("timeout", timeout)
         await self._settle(timeout)
-        self._raise_failures()
+        self._raise_failures(self._caller())
 
     async def close(self, timeout: float | None = None) -> None:
         """Flushes and stops. Records without an outcome after `timeout` seconds fail.
@@ -152,6 +163,10 @@ class AsyncProducer(Handle):
         check_wait("timeout", timeout)
         await self._shut_down(timeout)
         self._raise_failures()
+
+    def _caller(self) -> Caller:
+        task = asyncio.current_task() or self
+        return self._callers.get(task) or self._callers.setdefault(task, Caller())
 
     async def _enqueue(
         self,
@@ -220,21 +235,24 @@ class AsyncProducer(Handle):
                 await (wait() if timeout is None else wait_for(wait(), timeout))
         return condition()
 
-    def _failures(self, failed: _Tally) -> DeliveryError | None:
-        """The records that have failed since the application last heard of it."""
-        refused = failed.refused - self._reported.refused
-        unknown = failed.unknown - self._reported.unknown
+    def _failures(self, failed: _Tally, since: _Tally | None = None) -> DeliveryError | None:
+        """The records that have failed since the application last heard of it, or since the earlier tally `since`."""
+        since = since or failed
+        refused = failed.refused - min(self._reported.refused, since.refused)
+        unknown = failed.unknown - min(self._reported.unknown, since.unknown)
         if failed.first is None or not (refused or unknown):
             return None
         message = f"{refused} records were refused, and {unknown} may or may not be stored; the first: {failed.first}"
         return DeliveryError(message, reason=failed.first.reason, refused=refused, unknown=unknown)
 
-    def _raise_failures(self) -> None:
+    def _raise_failures(self, caller: Caller | None = None) -> None:
         """Runs in the application's thread, as the last step: after an interrupt, the next flush raises the error."""
+        caller = caller or Caller()
         failed = self._failed
-        error = self._failures(failed)
+        error = self._failures(failed, caller.since)
         if self._is_stopped:
             _exit.unregister(self._flush_at_exit)
+        caller.since = None
         if error is not None:
             self._reported = failed
             raise error from failed.first
