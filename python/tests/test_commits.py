@@ -64,6 +64,29 @@ def test_a_commit_of_a_lost_shard_fails(new_stream):
             member.commit(batch.records[0])
 
 
+def test_a_commit_of_a_lost_shards_last_batch_fails(new_stream):
+    stream = new_stream(1)
+    write(stream, range(10))
+    reshard(stream)
+    with stream.group("billing", auto_commit=False) as member:
+        member.poll(BOUND_S)
+        stream.reset_group("billing", "earliest", force=True)
+        with pytest.raises(braid.FencedError):
+            member.commit()
+
+
+def test_a_commit_covers_what_auto_commit_could_not_store(new_stream):
+    stream = new_stream(1)
+    write(stream, range(10))
+    with stream.group("billing") as member:
+        member.poll(BOUND_S)
+        stream.reset_group("billing", "latest", force=True)
+        assert member.poll(0) is None
+        with pytest.raises(braid.FencedError):
+            member.commit()
+        member.commit()
+
+
 def test_on_revoke_can_commit_before_the_shard_moves(stream):
     def note(event):
         def callback(shard_ids):

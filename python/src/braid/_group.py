@@ -2,6 +2,7 @@
 
 Invariants:
 - A batch counts as processed when the application commits it or, with `auto_commit`, asks for the next one.
+- A position counts as committed only if the response to its heartbeat still lists the lease.
 - After a session without an answered heartbeat, the member returns nothing: others may have its shards.
 - A shard is released only while none of its records is with the application, or after `on_revoke`.
 - A member that cannot go on, or is not polled in time, holds no shards.
@@ -140,12 +141,11 @@ class AsyncGroupConsumer(Consumer):
                 self._uncommitted -= {lease for lease, mark in wanted.items() if lease.returned == mark}
         if any(lease.release_wanted for lease in wanted):
             self._urgent.set()
-        if lost := sorted(lease.shard_id for lease, mark in wanted.items() if lease.committed < mark):
+        if lost := sorted(lease.shard_id for lease, mark in wanted.items() if not lease.has_committed(mark)):
             raise self._fenced(", ".join(lost))
 
     def _marks_of_all(self) -> dict[Lease, Mark]:
-        if self._finish_claimed() and self._current_lease is not None:
-            self._uncommitted.add(self._current_lease)  # if this commit fails, the next one is for it, too
+        self._finish_claimed()
         return {lease: lease.returned for lease in self._uncommitted}
 
     def _mark_of(self, batch: Batch) -> dict[Lease, Mark]:
@@ -169,7 +169,7 @@ class AsyncGroupConsumer(Consumer):
         lease.on_returned(offer.position, end_of_shard=offer.end_of_shard)
         if self._options.auto_commit or needs_no_commit:
             lease.processed = lease.returned
-        else:
+        if not needs_no_commit:
             self._uncommitted.add(lease)
         if lease.processed.is_finished or lease.release_wanted:
             self._urgent.set()
@@ -289,8 +289,10 @@ class AsyncGroupConsumer(Consumer):
         request = v1.ConsumerGroupHeartbeatRequest(leaves=leaves, since_poll_ms=round(self._since_poll() * 1000))
         request.MergeFrom(self._template)
         leases = self._leases
-        reports = (lease.report(released=may_release and self._is_releasable(lease)) for lease in leases.values())
-        request.progress.extend(report for report in reports if report is not None)
+        for lease in leases.values():
+            report = lease.report(released=may_release and self._is_releasable(lease), leaves=leaves)
+            if report is not None:
+                request.progress.append(report)
         if leaves and not request.incarnation:
             request.ClearField("incarnation")  # asking for one would fence the member's successor
         sent = time.monotonic()
@@ -300,8 +302,7 @@ class AsyncGroupConsumer(Consumer):
             return await self._exchange(sent + timeout - time.monotonic(), may_release=may_release, leaves=leaves)
         held = {(granted.shard_id, granted.epoch) for granted in response.leases}
         for progress in request.progress:
-            if leaves or progress.finished or progress.released or (progress.shard_id, progress.epoch) in held:
-                leases[progress.shard_id].on_reported(progress)
+            leases[progress.shard_id].on_reported(progress, is_listed=(progress.shard_id, progress.epoch) in held)
         if not leaves and not self._closed:
             self._follow(response)
             self._last_heard = sent
@@ -323,12 +324,14 @@ class AsyncGroupConsumer(Consumer):
             if granted.release:
                 lease.release_wanted = True
                 self._stop(granted.shard_id)
-            if self._is_releasable(lease):
+            if self._is_releasable(lease) or (lease.processed.is_finished and lease.has_progress):
                 self._urgent.set()
             leases[granted.shard_id] = lease
         for shard_id, lease in self._leases.items():
             if leases.get(shard_id) is not lease:
                 self._ended[shard_id] = lease
+                if lease.has_committed(lease.returned):
+                    self._uncommitted.discard(lease)
             if shard_id not in leases:
                 self._stop(shard_id)
         self._leases = leases

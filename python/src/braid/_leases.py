@@ -51,20 +51,28 @@ class Lease:
         """What a commit up to `mark` covers: after the last record, also the shard's end."""
         return self.returned if mark.next_offset == self.returned.next_offset else mark
 
-    def report(self, *, released: bool) -> v1.ShardProgress | None:
+    def has_committed(self, mark: Mark) -> bool:
+        """Whether the cluster has confirmed the position, so that no record before it comes again."""
+        return self.committed.next_offset >= mark.next_offset
+
+    def report(self, *, released: bool, leaves: bool) -> v1.ShardProgress | None:
         """What a heartbeat has to say about the shard, if anything."""
+        # Finishing and releasing end the lease, and only a lease that is still listed confirms the position.
+        may_end = leaves or self.has_committed(self.processed)
         if not (released or self.has_progress or self.start_offset is not None):
             return None
         return v1.ShardProgress(
             shard_id=self.shard_id,
             epoch=self.epoch,
             sequence_number=self.processed.position,
-            finished=self.processed.is_finished,
-            released=released,
+            finished=self.processed.is_finished and may_end,
+            released=released and may_end,
             start_offset=self.start_offset,
         )
 
-    def on_reported(self, progress: v1.ShardProgress) -> None:
-        self.committed = Mark.after(progress.sequence_number)._replace(is_finished=progress.finished)
+    def on_reported(self, progress: v1.ShardProgress, *, is_listed: bool) -> None:
+        """`is_listed`: the response still has this lease. The cluster silently ignores a former holder's position."""
+        if is_listed:
+            self.committed = Mark.after(progress.sequence_number)._replace(is_finished=progress.finished)
         if progress.HasField("start_offset"):
             self.start_offset = None
