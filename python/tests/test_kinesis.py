@@ -1,5 +1,6 @@
 """`braid.kinesis` with the real boto3."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import boto3
@@ -51,6 +52,25 @@ def test_throttled_calls_of_several_threads_are_repeated(cluster, new_stream):
         responses = list(pool.map(lambda first: put_records(kinesis, stream, range(first, 1500, 5)), range(5)))
     assert [response["FailedRecordCount"] for response in responses] == [0] * 5
     assert_once_and_in_order(stored(stream), range(1500))
+
+
+def test_a_large_call_does_not_starve_beside_another_producer(cluster, new_stream):
+    def fill_the_shard():
+        while not is_done.is_set():
+            put_records(rival, stream, [-1] * 50)
+
+    is_done = threading.Event()
+    stream = new_stream(1, braid.Limits(write_records_per_s=200))
+    rival = connect(cluster.endpoints[0])
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p", retry_for=30)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(fill_the_shard)
+        try:
+            wait_for("the shard is full", lambda: put_records(rival, stream, [-1] * 200)["FailedRecordCount"])
+            assert put_records(kinesis, stream, range(100))["FailedRecordCount"] == 0
+        finally:
+            is_done.set()
+    assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(100))
 
 
 def test_records_that_stay_throttled_are_reported(cluster, new_stream):

@@ -26,7 +26,7 @@ _UNKNOWN = "InternalFailure"
 def exactly_once(client: KinesisClient, producer: str, *, retry_for: float = 60) -> KinesisClient:
     """Makes `put_record` and `put_records` of a boto3 client store each record once, however often boto3 retries.
 
-    If some records of a `put_records` call fail, the call is repeated for up to `retry_for` seconds. After that, those
+    If some records of a `put_records` call fail, they are sent again for up to `retry_for` seconds. After that, those
     that may be stored have the error code "InternalFailure". Threads may share the client, but their puts take turns.
     A later process with the same `producer` name fences this one. AWS ignores the header, so use this only with Braid.
 
@@ -44,7 +44,7 @@ def exactly_once(client: KinesisClient, producer: str, *, retry_for: float = 60)
     for operation in ("PutRecord", "PutRecords"):
         kinesis.meta.events.register(f"before-call.kinesis.{operation}", numbering.add_header)
     kinesis.put_record = numbering.numbered(kinesis.put_record)
-    kinesis.put_records = numbering.numbered(_repeated(kinesis.put_records, retry_for))
+    kinesis.put_records = numbering.numbered(_repeated(kinesis.put_records, numbering, retry_for))
     return client
 
 
@@ -62,41 +62,73 @@ class _Numbering:
     def add_header(self, params: dict[str, Any], **_: object) -> None:
         params["headers"]["x-braid-producer"] = self._header
 
+    def advance(self) -> None:
+        """Takes new numbers for the next call."""
+        self._epoch = max(self._epoch, time.time_ns() // 1_000_000 - _EPOCH_AGE_MS_MAX)
+        self._header = f"{self._producer}/{self._epoch}/{next(self._numbers)}"
+
     def numbered(self, put: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(put)
         def wrapper(**arguments: Any) -> Any:
             with self._turn:
-                self._epoch = max(self._epoch, time.time_ns() // 1_000_000 - _EPOCH_AGE_MS_MAX)
-                self._header = f"{self._producer}/{self._epoch}/{next(self._numbers)}"
+                self.advance()
                 return put(**arguments)
 
         return wrapper
 
 
-def _repeated(put_records: Callable[..., Any], retry_for: float) -> Callable[..., Any]:
-    """Repeats the whole call while records fail. Sending only those again would give them new numbers."""
+def _repeated(put_records: Callable[..., Any], numbering: _Numbering, retry_for: float) -> Callable[..., Any]:
+    """Sends failed records again.
+
+    A shard admits all of a call's numbered records or none, so a large call starves beside other producers. Refused
+    records therefore go in smaller calls, with new numbers. But a call with a record in doubt is repeated as it was.
+    """
 
     @functools.wraps(put_records)
     def wrapper(**arguments: Any) -> Any:
         deadline = time.monotonic() + retry_for
-        stored: dict[int, dict[str, str]] = {}
-        in_doubt: set[int] = set()
-        for attempt in itertools.count(1):
-            response = put_records(**arguments)
-            results = response["Records"]
-            for index, result in enumerate(results):
-                if "ErrorCode" not in result:
-                    stored[index] = result
-                elif result["ErrorCode"] == _UNKNOWN or response["ResponseMetadata"]["RetryAttempts"]:
-                    in_doubt.add(index)
-            wait = backoff(attempt, 0)
-            if len(stored) == len(results) or time.monotonic() + wait >= deadline:
-                break
+        response = put_records(**arguments)
+        records = arguments["Records"]
+        outcomes = _Outcomes(len(records))
+        sent = list(range(len(records)))
+        failures = 0
+        while True:
+            outcomes.add(sent, response)
+            failed = outcomes.failed()
+            has_failed = not set(failed).isdisjoint(sent)
+            failures = failures + 1 if has_failed else 0
+            wait = backoff(failures, 0) if has_failed else 0
+            if not failed or time.monotonic() + wait >= deadline:
+                return {**response, "Records": outcomes.results, "FailedRecordCount": len(failed)}
             time.sleep(wait)
-        for index in in_doubt - stored.keys():
-            results[index]["ErrorCode"] = _UNKNOWN
-        response["Records"] = [stored.get(index, result) for index, result in enumerate(results)]
-        response["FailedRecordCount"] = len(results) - len(stored)
-        return response
+            if not outcomes.has_doubt():
+                count = max(len(sent) // 2, 1) if has_failed else len(sent) * 2
+                sent = failed[:count]
+                numbering.advance()
+            response = put_records(**{**arguments, "Records": [records[index] for index in sent]})
 
     return wrapper
+
+
+class _Outcomes:
+    """The results of a `put_records` call's records. A stored record stays stored, and a doubt lasts until then."""
+
+    def __init__(self, count: int) -> None:
+        self.results: list[dict[str, str]] = [{"ErrorCode": ""}] * count
+
+    def add(self, sent: list[int], response: dict[str, Any]) -> None:
+        """`sent` has the indexes of the response's records."""
+        was_retried = response["ResponseMetadata"]["RetryAttempts"] > 0
+        for index, result in zip(sent, response["Records"]):
+            earlier_error = self.results[index].get("ErrorCode")
+            if earlier_error is None:
+                continue
+            if "ErrorCode" in result and (was_retried or earlier_error == _UNKNOWN):
+                result["ErrorCode"] = _UNKNOWN
+            self.results[index] = result
+
+    def failed(self) -> list[int]:
+        return [index for index, result in enumerate(self.results) if "ErrorCode" in result]
+
+    def has_doubt(self) -> bool:
+        return any(result.get("ErrorCode") == _UNKNOWN for result in self.results)
