@@ -171,3 +171,19 @@ def test_readers_of_one_name_share_its_rate_without_errors(new_stream):
             producer.put("key", str(number).ljust(100_000))
     with stream.reader(name="shared") as first, stream.reader(name="shared") as second:
         assert take(first, 30) == take(second, 30) == list(range(30))
+
+
+@pytest.mark.parametrize("missing", [[], ["FetchRecords"]], ids=["fetching", "polling"])
+def test_a_running_reader_is_told_of_a_restore(tmp_path, without_calls, missing):
+    without_calls(*missing)
+    with Cluster(tmp_path, 1) as cluster, cluster.client() as client:
+        stream = client.stream("restored")
+        stream.create(1)
+        write(stream, range(3))
+        subprocess.run(cluster.command("backup", "create", tmp_path / "backup"), check=True, timeout=BOUND_S)
+        write(stream, range(3, 7))
+        with stream.reader() as reader:
+            assert take(reader, 7) == list(range(7))
+            cluster.restore(tmp_path / "backup")
+            write(stream, [7])
+            assert reader.poll(BOUND_S).diverged == 4

@@ -255,7 +255,7 @@ fn note_missed(batch: &ShardRecords, format: Format) {
         note(format, &lost);
     }
     if batch.diverged > 0 {
-        note(format, &format!("{}: it ends {} records before the start position", batch.shard, batch.diverged));
+        note(format, &format!("{}: it lacks {} records that were read", batch.shard, batch.diverged));
     }
 }
 

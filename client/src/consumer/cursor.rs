@@ -17,9 +17,9 @@ pub(crate) struct Cursor {
     /// The offset of the next record, if known.
     next: Option<Offset>,
     origin: Option<Origin>,
-    /// How many records the reader had read before this cursor, by its start position.
-    read_before: u64,
-    /// The highest offset up to which a node has shown that the shard has records.
+    /// The offset after the last record that the reader has read, with this cursor or before its start position.
+    read_until: u64,
+    /// The offset up to which a node has last shown that the shard has records. A restore moves it back.
     reached: Offset,
 }
 
@@ -44,11 +44,11 @@ impl Cursor {
             Position::AfterSequence(at) => Some(behind(at)),
             Position::TrimHorizon | Position::Latest | Position::AtTimestamp(_) => None,
         };
-        let read_before = match position {
+        let read_until = match position {
             Position::AtSequence(at) | Position::AfterSequence(at) if at.is_beginning() || at.is_ending() => 0,
             _ => next.map_or(0, |next| next.0),
         };
-        Cursor { position, next, origin, read_before, reached: Offset::ZERO }
+        Cursor { position, next, origin, read_until, reached: Offset::ZERO }
     }
 
     /// Passes over lost records that a node has named. Returns how many records are newly missed.
@@ -65,7 +65,7 @@ impl Cursor {
         given.retain(|record| {
             let number = record.sequence_number;
             let expected = self.expected(number.offset);
-            self.reached = self.reached.max(behind(number));
+            self.reached = behind(number);
             if number.offset < expected {
                 reachable!(Mark::ConsumerDropsRepeat);
                 return false;
@@ -73,6 +73,7 @@ impl Cursor {
             missed += number.offset.0 - expected.0;
             sometimes!(number.offset > expected, Mark::ConsumerMissed);
             self.next = Some(behind(number));
+            self.read_until = behind(number).0;
             self.position = Position::AfterSequence(number);
             true
         });
@@ -82,6 +83,7 @@ impl Cursor {
     /// Sets the position from which a subscription or an iterator continues, as a node reports it. Records already
     /// received stay accounted for.
     pub fn continue_after(&mut self, number: Option<SequenceNumber>) {
+        self.reached = number.map_or(Offset::ZERO, behind);
         let Some(number) = number else {
             // The shard has never had a record, so every record is newer than `Latest` was.
             if self.position == Position::Latest && !planted(Bug::LatestNotAnchored) {
@@ -90,7 +92,6 @@ impl Cursor {
             self.origin_or(Offset::ZERO);
             return;
         };
-        self.reached = self.reached.max(behind(number));
         // Never move back: the node may name the last record before those already delivered.
         if self.next.is_none_or(|next| number.offset >= next) {
             self.position = Position::AfterSequence(number);
@@ -120,7 +121,7 @@ impl Cursor {
 
     /// For the end of a shard: the number of records that the reader had read, and that the shard does not have.
     pub fn diverged_at_the_end(&self) -> u64 {
-        self.read_before.saturating_sub(self.reached.0)
+        self.read_until.saturating_sub(self.reached.0)
     }
 
     /// Where to resume.
@@ -228,6 +229,16 @@ mod tests {
         cursor.continue_after(Some(number(9)));
         assert_eq!(cursor.position(), Position::AfterSequence(number(11)));
         assert_eq!(cursor.accept(records(&[11, 12])).records.len(), 1);
+    }
+
+    #[test]
+    fn a_shard_that_shrinks_under_a_running_reader_counts_the_records_between() {
+        for (last, diverged) in [(Some(2), 0), (Some(0), 2), (None, 3)] {
+            let mut cursor = Cursor::new(Position::TrimHorizon);
+            cursor.accept(records(&[0, 1, 2]));
+            cursor.continue_after(last.map(number));
+            assert_eq!(cursor.diverged_at_the_end(), diverged);
+        }
     }
 
     #[test]

@@ -254,7 +254,7 @@ pub struct ShardRecords {
     /// Number of records before these that were trimmed before they could be read, or whose loss an operator has accepted.
     /// Unknown, and not counted, if a shard was forgotten as a whole, or trimmed before the consumer or its group first read it.
     pub missed: u64,
-    /// With `end_of_shard`: the number of records before the consumer's start position that the shard does not have. The stream
+    /// With `end_of_shard`: the number of records before the consumer's position that the shard does not have. The stream
     /// was restored from a backup, or is a mirror that was promoted by force, and the consumer had read further at the old site.
     pub diverged: u64,
     /// The shard is closed and read to its end. Its children follow.

@@ -85,7 +85,7 @@ class Batch:
     Attributes:
         missed: The number of unread records before these that retention removed, or that were in a lost object.
         behind_latest: How far the consumer is behind the shard's newest record.
-        diverged: The number of records before the consumer's checkpoint that the shard does not have. The stream was
+        diverged: The number of records before the consumer's position that the shard does not have. The stream was
             restored from a backup, or is a mirror that was promoted by force. Such a batch has no records.
     """
 

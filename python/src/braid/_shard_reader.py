@@ -44,7 +44,7 @@ class Chunk:
     behind_ms: int = 0
     end_of_shard: bool = False
     children: Sequence[str] = ()
-    # At the shard's end: the records before the start position that the shard does not have.
+    # At the shard's end: the records that were read, and that the shard does not have.
     diverged: int = 0
 
 
@@ -81,8 +81,7 @@ class ShardReader:
         self.start_offset = start_offset
         self._is_counting = start_offset is not None
         self._next_offset = start_offset or 0
-        # Known after the first response.
-        self._diverged: int | None = None
+        self._diverged = 0
         self._transport = transport
         self._stream = stream
         self._name = name
@@ -168,13 +167,18 @@ class ShardReader:
         name = self._name if self._tracks_lag else ""
         request = v1.GetRecordsRequest(shard_iterator=self._iterator, reader=name, max_bytes=max_bytes)
         response = await self._call(request, v1.GetRecordsResponse, deadline)
-        self._iterator = response.next_shard_iterator
-        self._is_at_tip = not response.records or not response.millis_behind_latest
         if response.records:
             continuation = response.records[-1].sequence_number
+        elif not response.next_shard_iterator:
+            # An iterator outlasts a restore, so it may be beyond the shard's end.
+            latest = v1.StartingPosition(type=v1.SHARD_ITERATOR_TYPE_LATEST)
+            last = (await self._request_iterator(latest, deadline)).continuation_sequence_number
+            continuation = last and position_after(last)
         else:
             end = max(self._next_offset + response.missed, response.gap.end_offset)
             continuation = self._start.sequence_number and position_before(end, self._start.sequence_number)
+        self._iterator = response.next_shard_iterator
+        self._is_at_tip = not response.records or not response.millis_behind_latest
         event = v1.SubscribeToShardEvent(
             records=response.records,
             continuation_sequence_number=continuation if continuation and next_offset(continuation) else "",
@@ -185,15 +189,18 @@ class ShardReader:
         )
         return self._advance(event)
 
-    async def _get_iterator(self, deadline: float) -> Chunk:
+    async def _request_iterator(self, start: v1.StartingPosition, deadline: float) -> v1.GetShardIteratorResponse:
         request = v1.GetShardIteratorRequest(
             stream_name=self._stream,
             shard_id=self.shard_id,
-            shard_iterator_type=self._start.type,
-            starting_sequence_number=self._start.sequence_number,
-            timestamp_ms=self._start.timestamp_ms,
+            shard_iterator_type=start.type,
+            starting_sequence_number=start.sequence_number,
+            timestamp_ms=start.timestamp_ms,
         )
-        response = await self._call(request, v1.GetShardIteratorResponse, deadline)
+        return await self._call(request, v1.GetShardIteratorResponse, deadline)
+
+    async def _get_iterator(self, deadline: float) -> Chunk:
+        response = await self._request_iterator(self._start, deadline)
         self._iterator = response.shard_iterator
         self._is_at_tip = False
         return self._advance(
@@ -212,8 +219,8 @@ class ShardReader:
             count = len(event.records)
         has_gap = event.HasField("gap")
         end = max(end, event.gap.end_offset)
-        if self._diverged is None:
-            self._diverged = max(0, self._next_offset - end) if self._start.sequence_number else 0
+        if self._start.sequence_number:
+            self._diverged = max(self._diverged, self._next_offset - end)
         if not self._is_counting:
             self._is_counting = True
             self._next_offset = event.gap.first_offset if has_gap else end - count
