@@ -18,7 +18,7 @@ use super::model::{FakeShard, Fault, Shared, detail, node_id, optional_hash_key,
 const PUT_RECORDS_MAX: usize = 500;
 
 /// What GetRecords returns without `max_bytes`.
-const GET_BYTES_DEFAULT: u64 = 3 << 20;
+const GET_BYTES_DEFAULT: u64 = 2_560 << 10;
 
 pub struct FakeNode {
     shared: Arc<Shared>,

@@ -26,8 +26,9 @@ use crate::wire::records::{
 use crate::wire::shard_index;
 use crate::wire::slices::{from_slices, numbers_of, plain_bytes, to_appended};
 
-/// gRPC's clients accept messages of 4 MiB by default. The rest is for 10,000 sequence numbers, times and offsets.
-const GET_BYTES_DEFAULT: u64 = 3 << 20;
+/// gRPC's clients accept messages of 4 MiB by default. In a message, a record takes less than 1.6 times the bytes that a
+/// read counts for it. The worst case is a header with a name and a value of one byte: 5 bytes in the log, and 8 in Protobuf.
+const GET_BYTES_DEFAULT: u64 = 2_560 << 10;
 
 /// The events of a subscription, as API messages.
 pub type Told = Pin<Box<dyn Stream<Item = Result<v1::SubscribeToShardEvent, Status>> + Send>>;

@@ -15,8 +15,18 @@ async fn a_reader_far_behind_gets_responses_below_four_mib_from_every_node() {
     let mut cluster = TestCluster::start_with(|config| config.throttle = false).await;
     let mut writer = client(&cluster, 0).await;
     create(&mut writer, "s", 1).await;
+    // Many short headers grow the most in Protobuf.
+    let headers = vec![v1::Header { name: "n".into(), value: b"v".to_vec().into() }; 64];
+    let metadata = Some(Box::new(v1::RecordMetadata { headers, ..Default::default() }));
+    for _ in 0..80 {
+        let records = vec![v1::PutRecordsRequestEntry { metadata: metadata.clone(), ..entry("k", "d") }; 100];
+        writer
+            .put_records(v1::PutRecordsRequest { stream_name: "s".into(), records, ..Default::default() })
+            .await
+            .unwrap();
+    }
     for _ in 0..24 {
-        // The longest keys and the most records make for the most overhead.
+        // Without headers, the longest keys and the most records make for the most overhead.
         let records = vec![entry(&"k".repeat(256), &"d".repeat(60)); 500];
         writer
             .put_records(v1::PutRecordsRequest { stream_name: "s".into(), records, ..Default::default() })
@@ -30,13 +40,13 @@ async fn a_reader_far_behind_gets_responses_below_four_mib_from_every_node() {
         let mut reader = client(&cluster, node).await.max_decoding_message_size(4 << 20);
         let mut next = iterator(&mut reader, "s", SHARD, Kind::TrimHorizon, "", 0).await;
         let mut offsets = Vec::new();
-        while offsets.len() < 12_003 {
+        while offsets.len() < 20_003 {
             let page = get(&mut reader, &next, 0).await.unwrap();
             assert!(!page.records.is_empty() && page.missed == 0);
             offsets.extend(page.records.iter().map(|record| record.offset));
             next = page.next_shard_iterator;
         }
-        assert!(offsets.into_iter().eq((0..12_003).map(Some)));
+        assert!(offsets.into_iter().eq((0..20_003).map(Some)));
     }
     cluster.stop_all().await;
 }
