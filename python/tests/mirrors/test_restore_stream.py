@@ -132,7 +132,9 @@ def test_an_extended_retention_stops_at_the_ceiling_with_a_warning(tmp_path, fir
     assert len(first.run("get", "restored", "--lines").split()) == 10
 
 
-def test_a_restore_beyond_the_quota_says_what_it_needs_and_leaves_nothing(tmp_path, first, orders):
+def test_a_restore_beyond_the_quota_says_what_it_needs_and_leaves_nothing(tmp_path, first):
+    orders = first.stream("orders")
+    orders.create(2)  # with raised limits, a shard would count as several
     write(orders, range(10))
     first.run("backup", "create", tmp_path / "backup")
     orders.delete()
