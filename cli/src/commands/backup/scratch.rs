@@ -23,7 +23,7 @@ use crate::exit::Failure;
 const OPERATOR: &str = "restore-operator";
 const OWNER: &str = "restore-owner";
 
-/// The default of the setting `account`.
+/// The default of the setting `kinesis_account`.
 const CLUSTER_ACCOUNT: &str = "000000000000";
 
 /// The node replays the backup's logs before it is ready.
