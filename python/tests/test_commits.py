@@ -50,6 +50,20 @@ def test_children_wait_for_the_commit_of_their_parent(new_stream):
         member.commit(batch)  # its shard is finished, not lost
 
 
+def test_a_member_is_told_that_children_wait_for_its_commit(new_stream, caplog):
+    stream = new_stream(1)
+    write(stream, range(10))
+    with stream.group("billing", auto_commit=False, session_timeout=5) as member:
+        assert take(member, 10) == list(range(10))
+        reshard(stream)
+        write(stream, range(10, 20))
+        end = member.poll(BOUND_S)
+        assert (end.records, end.end_of_shard) == ([], True)
+        wait_for("it warns", lambda: member.poll(0) or "wait for a commit" in caplog.text)
+        member.commit(end)
+        assert sorted(take(member, 10)) == list(range(10, 20))
+
+
 def test_a_commit_of_a_lost_shard_fails(new_stream):
     stream = new_stream(1)
     write(stream, range(10))

@@ -41,7 +41,6 @@ class Offer:
 
     batch: Batch
     position: str
-    end_of_shard: bool
     _ticket: list[None] = field(default_factory=lambda: [None])
 
     @property
@@ -77,12 +76,13 @@ class _Backlog:
         records = list(islice(chunk.records, most))
         position = records[-1].sequence_number if records else chunk.position
         behind = timedelta(milliseconds=chunk.behind_ms)
-        batch = Batch(self._shard_id, records, self._missed, behind, position, chunk.diverged)
+        is_last = chunk.end_of_shard and self._left <= most
+        batch = Batch(self._shard_id, records, self._missed, behind, position, chunk.diverged, is_last)
         self._missed = 0
         self._left -= most
         if self._left <= 0:
             self.is_empty.set()
-        return Offer(batch, position, chunk.end_of_shard and self._left <= 0)
+        return Offer(batch, position)
 
 
 class Consumer(Handle):
@@ -154,7 +154,7 @@ class Consumer(Handle):
 
     def _next_offer(self) -> Offer | None:
         while self._may_deliver() and (offer := self._current or self._select()):
-            if not offer.is_empty:
+            if self._is_for_application(offer):
                 return offer
             offer.claim()
             self._finish_claimed()
@@ -197,6 +197,10 @@ class Consumer(Handle):
 
     def _may_deliver(self) -> bool:
         return True
+
+    def _is_for_application(self, offer: Offer) -> bool:
+        """Whether `poll` returns the current batch."""
+        return not offer.is_empty
 
     def _on_poll(self) -> None:
         """The application asks for a batch."""

@@ -155,6 +155,8 @@ class AsyncGroupConsumer(Consumer):
         for lease in filter(None, (self._leases.get(batch.shard_id), self._ended.get(batch.shard_id))):
             if lease.returned.position and mark.position and not same_shard(lease.returned.position, mark.position):
                 raise ValueError(f"the batch is not from stream {self._stream}")
+            if batch.end_of_shard and lease.returned.is_finished:
+                return {lease: lease.returned}  # the end of a forgotten shard has no position
             if mark.next_offset <= lease.returned.next_offset:
                 return {lease: lease.covering(mark)}
         raise self._fenced(batch.shard_id)
@@ -162,17 +164,30 @@ class AsyncGroupConsumer(Consumer):
     def _fenced(self, shard_ids: str) -> FencedError:
         return FencedError(f"{self.member} no longer holds {shard_ids}", reason="LEASE_LOST")
 
+    def _is_for_application(self, offer: Offer) -> bool:
+        # An empty batch is a shard's end. It tells the application that the shard's children wait for a commit.
+        lease = self._current_lease
+        assert lease is not None
+        return not offer.is_empty or lease.processed != lease.returned
+
     def _on_processed(self, offer: Offer) -> None:
         lease = self._current_lease
         assert lease is not None
-        needs_no_commit = offer.is_empty and lease.processed == lease.returned
-        lease.on_returned(offer.position, end_of_shard=offer.end_of_shard)
+        needs_no_commit = not self._is_for_application(offer)
+        lease.on_returned(offer.position, end_of_shard=offer.batch.end_of_shard)
         if self._options.auto_commit or needs_no_commit:
             lease.processed = lease.returned
+        elif offer.batch.end_of_shard:
+            asyncio.get_running_loop().call_later(self._session, self._warn_if_children_wait, lease)
         if not needs_no_commit:
             self._uncommitted.add(lease)
         if lease.processed.is_finished or lease.release_wanted:
             self._urgent.set()
+
+    def _warn_if_children_wait(self, lease: Lease) -> None:
+        if self._leases.get(lease.shard_id) is lease and not lease.processed.is_finished:
+            advice = "commit when a batch has end_of_shard"
+            log.warning("the children of %s wait for a commit of %s: %s", lease.shard_id, self.member, advice)
 
     def _on_selected(self, offer: Offer) -> None:
         self._current_lease = self._leases[offer.batch.shard_id]

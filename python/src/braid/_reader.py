@@ -50,7 +50,7 @@ class AsyncReader(Consumer):
 
     def _on_processed(self, offer: Offer) -> None:
         _advance(self._positions, offer)
-        if offer.end_of_shard:
+        if offer.batch.end_of_shard:
             self._stop(offer.batch.shard_id)
             self._start_ready_shards()
 
@@ -95,7 +95,7 @@ class AsyncReader(Consumer):
 def _advance(positions: dict[str, str], offer: Offer) -> None:
     """Moves a shard's position past the batch. A finished shard stays finished."""
     shard_id = offer.batch.shard_id
-    if offer.end_of_shard:
+    if offer.batch.end_of_shard:
         positions.pop(shard_id, None)
     elif shard_id in positions:
         positions[shard_id] = offer.position

@@ -87,6 +87,8 @@ class Batch:
         behind_latest: How far the consumer is behind the shard's newest record.
         diverged: The number of records before the consumer's position that the shard does not have. The stream was
             restored from a backup, or is a mirror that was promoted by force. Such a batch has no records.
+        end_of_shard: The shard is closed, and this is its last batch. In a group, its children wait for this batch's
+            commit. Without `auto_commit`, the end comes as an empty batch if earlier ones are not committed yet.
     """
 
     shard_id: str
@@ -96,6 +98,7 @@ class Batch:
     # For a commit: the sequence number after which reading continues, or nothing if the shard has never had a record.
     _position: str = field(default="", repr=False, compare=False)
     diverged: int = field(default=0, repr=False)
+    end_of_shard: bool = field(default=False, repr=False)
 
     def __iter__(self) -> Iterator[Record]:
         return iter(self.records)
