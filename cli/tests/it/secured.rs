@@ -350,11 +350,9 @@ fn metrics_avoid_the_ports_of_nodes_on_the_same_machine() {
 
 /// As docs/operate/security.md shows it.
 fn a_machine_joins_by_invitation(cluster: &mut Cluster, place: &str) {
-    let operator = cluster.dir.join("operator.key");
-    cluster.admin(&["access", "user", "set", "operator", "--allow", "braid:*"]);
-    std::fs::write(&operator, cluster.admin(&["access", "key", "create", "operator"])).unwrap();
+    let admin = cluster.dir.join("admin.key");
     let invite = |valid: &str| {
-        let output = cluster.braid(Some(&operator), &["cluster", "invite", "--valid", valid]);
+        let output = cluster.braid(Some(&admin), &["cluster", "invite", "--valid", valid]);
         assert!(output.status.success(), "{}", said(&output));
         String::from_utf8(output.stdout).unwrap().trim().to_string()
     };
@@ -372,8 +370,6 @@ fn a_machine_joins_by_invitation(cluster: &mut Cluster, place: &str) {
         assert!(!folder.join("node.toml").exists());
     };
     let good = invite("1h");
-    refused(join(&good, place), "by its full name");
-    cluster.admin(&["access", "user", "set", "operator", "--replace", "--allow", "*", "--allow", "braid:JoinCluster"]);
     // An invitation has an access key, which opens nothing else.
     let read_with = |invitation: &str| {
         let key = invitation.strip_prefix("braid://").unwrap().split_once('@').unwrap().0;

@@ -197,6 +197,9 @@ impl fmt::Display for Denied {
             Because::UserSilent if Operation::actions().any(|row| row.by_name_only && row.id == action) => {
                 "the user's policy must allow it by its full name"
             }
+            Because::UserSilent if Operation::actions().any(|row| row.gives_all_rights && row.id == action) => {
+                "the user's policy must allow it by its full name, or by a wildcard together with braid:ChangeAccess"
+            }
             Because::UserSilent => "no policy of the user allows it",
             Because::ResourceSilent => "it belongs to another account, and no policy there allows it",
             Because::KeyLimited => "the access key is limited to less",

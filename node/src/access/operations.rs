@@ -35,6 +35,8 @@ pub struct Operation {
     pub since: Level,
     /// Only a policy that spells it out allows it, so that no broad policy gains it by an upgrade.
     pub by_name_only: bool,
+    /// Its caller gains every right. So a wildcard allows it only to a user who may do `braid:ChangeAccess`, and could gain them anyway.
+    pub gives_all_rights: bool,
 }
 
 /// The kind of resource that an operation acts on.
@@ -143,7 +145,7 @@ pub const OPERATIONS: &[Operation] = &[
     per_kind("braid:GetDocument"),
     quiet("braid:GetReference", Resource("reference")).since(Level::DOCUMENTS),
     // The response has the keys of the CA, the cluster and the administrator.
-    logged("braid:JoinCluster", Cluster).by_name_only(),
+    logged("braid:JoinCluster", Cluster).gives_all_rights(),
     quiet("braid:ListAlerts", Resource("alert")).since(Level::ALERTS),
     quiet("braid:ListDashboards", Resource("dashboard")).since(Level::DOCUMENTS),
     per_kind("braid:ListDocuments"),
@@ -332,6 +334,7 @@ const fn row(id: &'static str, scope: Scope, audit: Audit) -> Operation {
         alias: None,
         since: Level::FIRST,
         by_name_only: false,
+        gives_all_rights: false,
     }
 }
 
@@ -408,6 +411,10 @@ impl Operation {
         Operation { by_name_only: true, ..self }
     }
 
+    const fn gives_all_rights(self) -> Operation {
+        Operation { gives_all_rights: true, ..self }
+    }
+
     const fn for_operators(self) -> Operation {
         Operation { admission: Admission::Operators, ..self }
     }
@@ -459,6 +466,7 @@ mod tests {
             let mut notes: Vec<String> = borrowers.map(|other| format!("also {}", other.name())).collect();
             notes.extend(row.is_shareable.then(|| "shareable".into()));
             notes.extend(row.by_name_only.then(|| "no wildcard allows it".into()));
+            notes.extend(row.gives_all_rights.then(|| "a wildcard allows it only with `braid:ChangeAccess`".into()));
             notes.extend(row.alias.map(|Alias { action, grants }| {
                 format!("{} `{}`", if grants { "alias" } else { "denied with" }, Operation::get(action).id)
             }));

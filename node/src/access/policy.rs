@@ -174,7 +174,19 @@ impl Policy {
 
     /// What the policy says about a call.
     pub fn decide(&self, asking: &Asking) -> Decision {
-        self.0.iter().map(|it| it.decide(asking)).max().unwrap_or(Decision::Silent)
+        let decision = self.0.iter().map(|it| it.decide(asking)).max().unwrap_or(Decision::Silent);
+        if decision == Decision::Allowed && asking.action.gives_all_rights && !self.allows_all_rights(asking) {
+            return Decision::Silent;
+        }
+        decision
+    }
+
+    /// Whether it allows the call by the action's name, or lets the user change its own policy.
+    fn allows_all_rights(&self, asking: &Asking) -> bool {
+        let allows_by_name =
+            |statement: &Statement| statement.names(asking.action) && statement.decide(asking) == Decision::Allowed;
+        let change_access = Asking { action: Operation::get("braid:ChangeAccess"), ..*asking };
+        self.0.iter().any(allows_by_name) || self.decide(&change_access) == Decision::Allowed
     }
 
     /// The number of the first statement that says this about a call, from 1.
@@ -228,6 +240,12 @@ impl Statement {
     /// Whether it covers the call's action and resource.
     fn is_about(&self, asking: &Asking) -> bool {
         self.covers(asking.action) && self.reaches(asking)
+    }
+
+    /// Whether its Action spells out this one.
+    fn names(&self, action: &Operation) -> bool {
+        let Patterns { is_negated, patterns } = &self.actions;
+        !is_negated && patterns.iter().any(|pattern| pattern.eq_ignore_ascii_case(action.id))
     }
 
     fn covers(&self, action: &Operation) -> bool {

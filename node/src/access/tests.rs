@@ -94,6 +94,29 @@ fn a_denial_for_one_stream_leaves_the_others() {
 }
 
 #[test]
+fn a_wildcard_lets_only_an_administrator_invite_a_node() {
+    let join = Operation::get("braid:JoinCluster");
+    let arn = format!("arn:aws:braid:us-east-1:{HOME}:cluster");
+    let cluster = Resource { arn, account: HOME.to_string(), tags: BTreeMap::new() };
+    for (allowed, denied, is_allowed) in [
+        ("*", "braid:ReadLog", true),
+        ("braid:*", "braid:ReadLog", true),
+        ("braid:*", "braid:ChangeAccess", false),
+        ("braid:*", "braid:Change*", false),
+        ("braid:*", "braid:JoinCluster", false),
+        ("braid:*Cluster", "braid:ReadLog", false),
+        ("braid:ChangeAccess", "braid:ReadLog", false),
+        ("braid:JoinCluster", "braid:ChangeAccess", true),
+    ] {
+        let allow = format!("{{ effect = 'Allow', action = ['{allowed}'], resource = ['*'] }}");
+        let deny = format!("{{ effect = 'Deny', action = ['{denied}'], resource = ['*'] }}");
+        let inviter = user(&format!("policy = [{allow}, {deny}]"));
+        let verdict = super::authorize(&inviter, join, &cluster, None, Context::default());
+        assert_eq!(verdict.is_ok(), is_allowed, "{allowed} without {denied}: {verdict:?}");
+    }
+}
+
+#[test]
 fn the_grpc_apis_actions_stand_for_those_of_kinesis() {
     let may = |statements: &[(&str, &str)], name| {
         let statement = |(effect, action): &(&str, &str)| {
