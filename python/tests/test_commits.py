@@ -101,6 +101,16 @@ def test_a_commit_covers_what_auto_commit_could_not_store(new_stream):
         member.commit()
 
 
+def test_a_commit_succeeds_once_a_new_lease_has_stored_the_lost_records(new_stream):
+    stream = new_stream(1)
+    write(stream, range(10))
+    with stream.group("billing") as member:
+        member.poll(BOUND_S)
+        stream.reset_group("billing", "earliest", force=True)
+        assert take(member, 10) == list(range(10))
+        member.commit()
+
+
 def test_on_revoke_can_commit_before_the_shard_moves(stream):
     def note(event):
         def callback(shard_ids):

@@ -141,8 +141,12 @@ class AsyncGroupConsumer(Consumer):
                 self._uncommitted -= {lease for lease, mark in wanted.items() if lease.returned == mark}
         if any(lease.release_wanted for lease in wanted):
             self._urgent.set()
-        if lost := sorted(lease.shard_id for lease, mark in wanted.items() if not lease.has_committed(mark)):
+        if lost := sorted(lease.shard_id for lease, mark in wanted.items() if not self._is_stored(lease, mark)):
             raise self._fenced(", ".join(lost))
+
+    def _is_stored(self, lease: Lease, mark: Mark) -> bool:
+        """Whether the cluster has confirmed the position, under this lease or the shard's current one."""
+        return lease.has_committed(mark) or self._leases.get(lease.shard_id, lease).has_committed(mark)
 
     def _marks_of_all(self) -> dict[Lease, Mark]:
         self._finish_claimed()
@@ -342,11 +346,11 @@ class AsyncGroupConsumer(Consumer):
             if self._is_releasable(lease) or (lease.processed.is_finished and lease.has_progress):
                 self._urgent.set()
             leases[granted.shard_id] = lease
+        ended = [lease for lease in self._uncommitted if leases.get(lease.shard_id) is not lease]
+        self._uncommitted -= {lease for lease in ended if self._is_stored(lease, lease.returned)}
         for shard_id, lease in self._leases.items():
             if leases.get(shard_id) is not lease:
                 self._ended[shard_id] = lease
-                if lease.has_committed(lease.returned):
-                    self._uncommitted.discard(lease)
             if shard_id not in leases:
                 self._stop(shard_id)
         self._leases = leases
