@@ -8,6 +8,7 @@ import braid
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from botocore.stub import Stubber
 from braid.kinesis import exactly_once
 from cluster import BOUND_S, wait_for
 from counting import assert_once_and_in_order, records, stored
@@ -90,3 +91,11 @@ def test_a_restart_continues_and_fences_its_predecessor(cluster, new_stream):
     assert stored(stream) == list(range(10))
     with pytest.raises(ValueError, match="already has"):
         exactly_once(old, "other")
+
+
+def test_a_stubbed_response_needs_no_metadata(stream, cluster):
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    results = [{"ShardId": "shardId-000000000000", "SequenceNumber": "1"}]
+    with Stubber(kinesis) as stubber:
+        stubber.add_response("put_records", {"Records": results})
+        assert put_records(kinesis, stream, [0]) == {"Records": results, "FailedRecordCount": 0}

@@ -118,7 +118,7 @@ class _Outcomes:
 
     def add(self, sent: list[int], response: dict[str, Any]) -> None:
         """`sent` has the indexes of the response's records."""
-        was_retried = response["ResponseMetadata"]["RetryAttempts"] > 0
+        was_retried = response.get("ResponseMetadata", {}).get("RetryAttempts", 0) > 0  # a Stubber gives no metadata
         for index, result in zip(sent, response["Records"]):
             earlier_error = self.results[index].get("ErrorCode")
             if earlier_error is None:
