@@ -88,7 +88,8 @@ class Batch:
         diverged: The number of records before the consumer's position that the shard does not have. The stream was
             restored from a backup, or is a mirror that was promoted by force. Such a batch has no records.
         end_of_shard: The shard is closed, and this is its last batch. In a group, its children wait for this batch's
-            commit. Without `auto_commit`, the end comes as an empty batch if earlier ones are not committed yet.
+            commit. If the shard closes after its last record was read, only a member without `auto_commit` that has
+            uncommitted batches of the shard gets its end, as an empty batch.
     """
 
     shard_id: str
