@@ -2,6 +2,7 @@
 
 import subprocess
 import time
+from datetime import datetime, timedelta
 
 from cluster import BOUND_S, Cluster, wait_for
 from manual import ROOT
@@ -41,6 +42,26 @@ def test_an_outage_of_the_whole_stream_fires(client, cli, stream, replace_worker
     for name in "quiet", "few":
         assert states(transitions(client, stream, name, 3)) == [("firing",), ("resolved",), ("firing",)]
         cli("alert", "delete", name, "--yes")
+
+
+def test_the_first_window_counts(cli, stream):
+    def first_transition(*flags):
+        command = ["alert", "test", "--stream", stream.name, "--by=device", *flags]
+        wait_for("a transition", lambda: cli(*command))
+        return cli(*command)[0]
+
+    put(stream, [{"device": "a", "temp": 99}])
+    (arrival,) = stream.to_arrow()["arrival_time"].to_pylist()
+    # This window begins before the stream's creation.
+    hot = first_transition("--window=1m", "--hop=1s", "--when=avg(temp) > 30")
+    window_end = arrival.replace(microsecond=0) + timedelta(seconds=1)
+    assert datetime.fromisoformat(hot["time"].replace("Z", "+00:00")) == window_end
+
+    # A partial window raises no alarm, but its key is known in the next one, which is empty.
+    few = first_transition("--window=1s", "--when=count(*) < 2", f"--from={arrival.isoformat()}")
+    is_partial = arrival.microsecond > 0
+    assert states([few]) == [("firing", "a")]
+    assert few["value"] == (0 if is_partial else 1)
 
 
 def test_a_key_fires_beyond_its_records_and_an_update_keeps_it(client, cli, stream, replace_worker):

@@ -67,10 +67,13 @@ impl<'a> Setup<'a> {
         Ok(Setup { spec, engine, state, absence, complete_since_ms: query.start_ms() as i64 })
     }
 
-    /// The stream has no records from before its creation, or from before its retention.
+    /// The stream has lost the records from before its retention. It had none before its creation, which is no reason to fire.
     pub fn within(mut self, stream: &StreamDescription) -> Setup<'a> {
-        let kept_since_ms = unix_ms(stream.created).max(wall_ms().saturating_sub(stream.retention.as_millis() as u64));
+        let kept_since_ms = wall_ms().saturating_sub(stream.retention.as_millis() as u64);
         self.complete_since_ms = self.complete_since_ms.max(kept_since_ms as i64);
+        if self.absence.as_ref().is_some_and(|absence| absence.holds) {
+            self.complete_since_ms = self.complete_since_ms.max(unix_ms(stream.created) as i64);
+        }
         self
     }
 
@@ -110,13 +113,12 @@ impl Evaluator<'_> {
         }
         let step = block_in_place(|| self.state.step(inputs, Closing::Frontier(frontier_ms), 0));
         for table in step.tables {
-            if table.window_ms.as_ref().is_some_and(|window| window.start < self.complete_since_ms) {
-                continue;
-            }
+            let is_partial = table.window_ms.as_ref().is_some_and(|window| window.start < self.complete_since_ms);
             let results =
                 self.engine.evaluate(&self.state.columns, &table).await.map_err(condition::without_position)?;
             let window_end = table.window_ms.map(|window| Moment { time_ms: window.end, cause: Cause::Window });
-            block_in_place(|| self.observe(results.iter().map(|result| result.row.as_str()), window_end))?;
+            let rows = results.iter().map(|result| result.row.as_str());
+            block_in_place(|| self.observe(rows, window_end, is_partial))?;
         }
         Ok(step.failures)
     }
@@ -134,14 +136,24 @@ impl Evaluator<'_> {
         })
     }
 
-    fn observe<'r>(&mut self, rows: impl Iterator<Item = &'r str>, window_end: Option<Moment>) -> Result<(), Stall> {
+    /// A partial window has no outcome. It only makes its keys known.
+    fn observe<'r>(
+        &mut self,
+        rows: impl Iterator<Item = &'r str>,
+        window_end: Option<Moment>,
+        is_partial: bool,
+    ) -> Result<(), Stall> {
         let mut previous = None;
         for json in rows {
             let row = Row::parse(json)?;
             if !row.is_empty {
                 let moment = window_end.map_or_else(|| row.moment(previous), Ok)?;
                 previous = Some(moment);
-                self.observations.extend(row.observation(self.spec, moment)?);
+                let Some(mut observation) = row.observation(self.spec, moment)? else { continue };
+                if is_partial {
+                    observation.holds = None;
+                }
+                self.observations.push(observation);
             }
         }
         Ok(())
