@@ -146,6 +146,12 @@ def test_keys_and_signs_of_life_in_any_spelling(client, cli, stream, replace_wor
     for name in "ids", "nested", "beats":
         cli("alert", "delete", name, "--yes")
 
+    cli("schema", "set", stream.name, "--format=csv", "temp double")
+    cli("alert", "create", "typed", "--stream", stream.name, "--by=_key", "--silent=1s")
+    put(stream, ['"an open quote'], key="malformed")
+    wait_for("its key", lambda: ("firing", "malformed") in states(transitions(client, stream, "typed")))
+    cli("alert", "delete", "typed", "--yes")
+
 
 def test_a_worker_needs_no_rights_but_to_run_resources(tmp_path):
     def run(*arguments):

@@ -61,7 +61,7 @@ pub fn query(alert: &Alert) -> Query {
 }
 
 pub fn reads_no_field(alert: &Alert) -> bool {
-    let is_plain_silence = alert.silent_ms.is_some() && alert.filter.is_empty() && alert.declared.is_none();
+    let is_plain_silence = alert.silent_ms.is_some() && alert.filter.is_empty();
     is_plain_silence && alert.by.iter().all(|field| field == "_key")
 }
 

@@ -56,6 +56,10 @@ impl<'a> Setup<'a> {
         let mut columns = engine.all_columns(inferred)?;
         let paths = spec.by.iter().map(|field| Vec::from_iter(field.split('.').map(str::to_owned)));
         columns.identifiers = paths.filter(|path| !spec.computes_with(&path[0])).collect();
+        if condition::reads_no_field(spec) {
+            // `take` replaces each record's data with JSON, whatever format the stream declares.
+            columns.decoder = None;
+        }
         let state = State::new(query, version, columns, &blank);
         let mut absence = spec.silent_ms.map(|ms| Absence { after_ms: ms as i64, holds: true, value: Value::Null });
         if let Some(window) = &query.window
