@@ -32,6 +32,14 @@ def test_a_condition_that_cannot_work_is_refused(cli, refused, stream):
     assert cli("alert", "list", "--stream", stream.name) == [[]]
 
 
+def test_a_week_of_silence_names_the_retention_ceiling(cli, stream, replace_worker):
+    replace_worker()
+    cli("alert", "create", "week", "--stream", stream.name, "--silent=7d", "--no-wait")
+    advice = "--retention 8d`, which needs a retention_ceiling_hours of at least 192"
+    wait_for("the advice", lambda: advice in str(cli("alert", "describe", "week")))
+    cli("alert", "delete", "week", "--yes")
+
+
 def test_an_outage_of_the_whole_stream_fires(client, cli, stream, replace_worker):
     replace_worker()
     cli("alert", "create", "quiet", "--stream", stream.name, "--silent=2s")

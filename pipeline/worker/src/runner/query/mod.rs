@@ -51,6 +51,7 @@ use std::time::Duration;
 
 use braid_client::{Client, Resource};
 use braid_pipeline::Query;
+use braid_stream::limits::RETENTION_MS_MAX;
 use humantime::format_duration;
 
 use super::election::Candidate;
@@ -82,16 +83,25 @@ async fn open(client: &Client, context: &Context, resource: &Resource) -> Result
         let Some(open_for) = window.map(|window| Duration::from_millis(window.reach_ms())) else { continue };
         let retention = client.stream(stream).describe().await?.retention;
         if retention <= open_for {
-            let days = open_for.as_secs() / 86_400 + 1;
             return Err(Stall(format!(
-                "a window is open for up to {}, but stream {stream} keeps its records for only {}: extend its retention \
-                 with `braid stream update {stream} --retention {days}d`",
+                "a window is open for up to {}, but stream {stream} keeps its records for only {}: {}",
                 format_duration(open_for),
                 format_duration(retention),
+                retention_advice(stream, open_for),
             )));
         }
     }
     let references = Reference::fetch_all(client, &spec.references, &[], false).await?;
     Engine::with_references(&spec, &context.worker.config.queries, references).await?;
     Ok(spec)
+}
+
+/// How to make a stream keep its records for longer than `needed`.
+fn retention_advice(stream: &str, needed: Duration) -> String {
+    let days = needed.as_secs() / 86_400 + 1;
+    let advice = format!("extend its retention with `braid stream update {stream} --retention {days}d`");
+    if needed < Duration::from_millis(RETENTION_MS_MAX) {
+        return advice;
+    }
+    format!("{advice}, which needs a retention_ceiling_hours of at least {} on the nodes", days * 24)
 }

@@ -33,6 +33,7 @@ use tokio::time::sleep;
 
 use super::engine::Engine;
 use super::leases::with_mirror;
+use super::retention_advice;
 use crate::context::Worker;
 use crate::runner::election::{Candidate, End, Job};
 use crate::runner::health::{Health, Part};
@@ -82,11 +83,10 @@ async fn open(candidate: &Candidate) -> Result<Alert, Stall> {
     let retention = candidate.client.stream(source).describe().await?.retention;
     if retention <= reach {
         return Err(Stall(format!(
-            "the alert needs the records of {}, but stream {source} keeps them for only {}: extend its retention with \
-             `braid stream update {source} --retention {}d`",
+            "the alert needs the records of {}, but stream {source} keeps them for only {}: {}",
             format_duration(reach),
             format_duration(retention),
-            reach.as_secs() / 86_400 + 1,
+            retention_advice(source, reach),
         )));
     }
     let limits = &candidate.context.worker.config.queries;
