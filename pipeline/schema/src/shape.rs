@@ -37,7 +37,7 @@ impl Kind {
     pub const ALL: [Kind; 5] = [Kind::Boolean, Kind::Number, Kind::List, Kind::Object, Kind::Text];
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Shape {
     /// Indexed by [`Kind`].
     seen: [bool; 5],
@@ -60,7 +60,7 @@ pub struct Shape {
 }
 
 /// Counts nested fields against `NESTED_FIELDS_MAX`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FieldBudget {
     taken: usize,
     /// For the fields within irregular shapes. They serve only warnings, so they must not cost another column its type.

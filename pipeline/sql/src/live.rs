@@ -18,6 +18,7 @@ use braid_env::time::unix_ms;
 use crate::projection::Projection;
 use crate::relation::{self, Relation};
 use crate::scan::{Cursor, Progress, Scan, Source};
+use crate::spool::Contents;
 use crate::statement::{explain, start};
 use crate::table::{Report, Table};
 use crate::{Error, Rows, pitfalls, rows};
@@ -38,7 +39,7 @@ pub struct LiveQuery {
     pub series: Vec<String>,
 }
 
-/// A query's rows, and what its streams have held since the first refresh. Or why it fails.
+/// A query's rows, and what the segments of its streams hold. Or why it fails.
 pub type LiveResult = Result<(Rows, Vec<Report>), String>;
 
 /// Dropping it ends its DuckDB process and removes its files.
@@ -75,6 +76,7 @@ struct Segment {
     bytes: u64,
     begun: SystemTime,
     newest_ms: u64,
+    contents: Contents,
 }
 
 impl Live {
@@ -252,29 +254,99 @@ impl Followed {
         } else if fresh.exists() {
             fs::remove_dir_all(&fresh)?;
         }
-        let mut new = scan.clone().run(&fresh).await?;
+        let new = scan.clone().run(&fresh).await?;
         let has_rows = new.contents.rows > 0;
         if !scan.continues && !has_rows {
-            new.contents.merge(scan.sample().await?.without_counts())?;
+            self.table.contents = scan.sample().await?;
         }
         // If the rest fails, the next read starts over.
         self.cursor = Cursor::default();
-        self.table.contents.merge(new.contents)?;
-        let (now, length) = (SystemTime::now(), SEGMENT_MIN.max(range / SEGMENTS));
-        if self.segments.back().is_none_or(|last| last.bytes > 0 && last.begun + length < now) {
+        let segment = self.open_segment(SystemTime::now(), range);
+        segment.append(&new.files, new.contents, scan.end.newest_ms())?;
+        self.infer_types()?;
+        self.cursor = scan.end.clone();
+        Ok(if has_rows { new.files } else { Vec::new() })
+    }
+
+    /// The segment for the records that are read now.
+    fn open_segment(&mut self, now: SystemTime, range: Duration) -> &mut Segment {
+        let length = SEGMENT_MIN.max(range / SEGMENTS);
+        if self.segments.back().is_none_or(|last| last.contents.records > 0 && last.begun + length < now) {
             self.segments.push_back(Segment {
                 path: self.directory.join(format!("{}.json", unix_ms(now))),
                 bytes: 0,
                 begun: now,
                 newest_ms: 0,
+                contents: Contents::default(),
             });
         }
-        let segment = self.segments.back_mut().expect("there is one");
-        let mut target = File::options().create(true).append(true).open(&segment.path)?;
-        for file in &new.files {
-            segment.bytes += std::io::copy(&mut File::open(file)?, &mut target)?;
+        self.segments.back_mut().expect("there is one")
+    }
+
+    /// Takes the types from the segments. A field that they lack keeps its type, so that its charts don't fail.
+    fn infer_types(&mut self) -> Result<(), Error> {
+        let mut earlier = std::mem::take(&mut self.table.contents).without_counts();
+        for segment in &self.segments {
+            self.table.contents.merge(segment.contents.clone())?;
         }
-        (segment.newest_ms, self.cursor) = (scan.end.newest_ms(), scan.end.clone());
-        Ok(if has_rows { new.files } else { Vec::new() })
+        earlier.fields.retain(|name, _| !self.table.contents.fields.contains_key(name));
+        self.table.contents.merge(earlier)
+    }
+}
+
+impl Segment {
+    fn append(&mut self, files: &[PathBuf], contents: Contents, newest_ms: u64) -> Result<(), Error> {
+        let mut target = File::options().create(true).append(true).open(&self.path)?;
+        for file in files {
+            self.bytes += std::io::copy(&mut File::open(file)?, &mut target)?;
+        }
+        self.newest_ms = newest_ms;
+        self.contents.merge(contents)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use braid_env::time::from_unix_ms;
+    use braid_schema::shape::FieldBudget;
+
+    use super::*;
+    use crate::spool::Field;
+
+    const RANGE: Duration = Duration::from_secs(60);
+
+    /// The contents of records that have one field each.
+    fn contents(values: &[&str]) -> Contents {
+        let mut contents = Contents::default();
+        for value in values {
+            contents.records += 1;
+            let field: &mut Field = contents.fields.entry("temp".to_owned()).or_default();
+            field.key = Some(".temp".to_owned());
+            let kind = field.shape.observe(value, &mut FieldBudget::default()).unwrap().unwrap();
+            field.kinds[kind as usize].records += 1;
+        }
+        contents
+    }
+
+    /// Takes these values as a refresh does, and returns their column's type.
+    fn refresh(stream: &mut Followed, now_ms: u64, values: &[&str]) -> String {
+        let now = from_unix_ms(now_ms);
+        stream.expire(now - RANGE).unwrap();
+        stream.open_segment(now, RANGE).append(&[], contents(values), now_ms).unwrap();
+        stream.infer_types().unwrap();
+        stream.table.typed_columns().remove(0).2
+    }
+
+    #[test]
+    fn expired_records_decide_a_type_only_until_the_field_has_new_values() {
+        let directory = std::env::temp_dir().join(format!("braid-live-{}", std::process::id()));
+        let mut stream = Followed::new("sensors", directory.clone()).unwrap();
+        assert_eq!(refresh(&mut stream, 100_000, &[r#""n/a""#; 20]), "VARCHAR");
+        assert_eq!(refresh(&mut stream, 120_000, &[]), "VARCHAR");
+        assert_eq!(refresh(&mut stream, 170_000, &[]), "VARCHAR");
+        assert_eq!(stream.table.report().records, 0);
+        assert_eq!(refresh(&mut stream, 171_000, &["9", "35"]), "BIGINT");
+        assert_eq!(stream.table.report().records, 2);
+        fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -122,7 +122,7 @@ impl Tally {
 }
 
 /// A top-level field.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Field {
     /// Its key in a line. `None` if the query does not need it.
     pub key: Option<String>,
@@ -140,7 +140,7 @@ pub struct Field {
 }
 
 /// What some records of a stream held.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Contents {
     /// Those that the query needs, and the first [`COLUMNS_MAX`] others, for error messages.
     pub fields: IndexMap<String, Field>,
