@@ -41,7 +41,7 @@ use crate::error::{Error, ErrorKind};
 use crate::options::{setters, some_time, within};
 use crate::stream::StreamHandle;
 pub use leases::{Leases, ShardLease, ShardReader};
-use member::Member;
+use member::{Joining, Member};
 use state::{Ending, Held, Progress, Shared};
 use worker::{FETCHES, Worker};
 
@@ -173,6 +173,7 @@ impl Drop for Unfinished {
 
 impl StreamHandle {
     /// Joins a consumer group of this stream, and creates it if there is none. Returns when the cluster has taken the member in.
+    /// While no node can serve, it retries for the client's `call_timeout`.
     ///
     /// Cancel-safe: if it is dropped, the member's session ends by itself.
     ///
@@ -212,7 +213,12 @@ impl GroupConsumer {
             shared: shared.clone(),
             out,
         };
-        let next = worker.beat().await?;
+        let mut joining = Joining::new(&worker.member.client);
+        let next = loop {
+            if let Some(next) = joining.attempt(worker.beat()).await? {
+                break next;
+            }
+        };
         let of = (group.to_owned(), worker.member.stream.clone());
         let worker = task::spawn(worker.run(woken, next));
         Ok(GroupConsumer {

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use braid_env::random;
+use braid_env::time::{self, Instant};
 use braid_proto::v1;
 use braid_stream::GroupId;
 
 use super::GroupOptions;
-use crate::caller::{Reason, Repeat};
+use crate::caller::{Reason, Repeat, backoff};
 use crate::client::Client;
 use crate::consumer::Position;
 use crate::error::Error;
@@ -21,6 +23,15 @@ pub(super) struct Member {
     pub group: String,
     pub options: GroupOptions,
     home: AtomicU32,
+}
+
+/// Retries the heartbeats with which a member joins, until the client's `call_timeout`. One heartbeat has only half a session.
+pub(super) struct Joining {
+    deadline: Instant,
+    attempts: u32,
+    /// Whether no heartbeat so far was carried out.
+    not_done: bool,
+    last_failure: Option<Error>,
 }
 
 impl Member {
@@ -77,5 +88,35 @@ impl Member {
         let may_be_fixed =
             error.reason() == Some(Reason::PermissionDenied) && !is_ending && silence < self.options.session;
         !error.is_retryable() && error.certainly_not_done() && !may_be_fixed
+    }
+}
+
+impl Joining {
+    pub(super) fn new(client: &Client) -> Joining {
+        Joining { deadline: client.caller.deadline(), attempts: 0, not_done: true, last_failure: None }
+    }
+
+    /// Awaits one heartbeat. Returns `None` if it has failed, and it is time for another one.
+    pub(super) async fn attempt<T>(
+        &mut self,
+        heartbeat: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Option<T>, Error> {
+        let result = match self.last_failure.take() {
+            None => heartbeat.await,
+            Some(failure) => time::timeout_at(self.deadline, heartbeat).await.map_err(|_| failure.not_done(false))?,
+        };
+        let error = match result {
+            Ok(response) => return Ok(Some(response)),
+            Err(error) => error,
+        };
+        self.attempts += 1;
+        self.not_done &= error.certainly_not_done();
+        let wait = backoff::wait(self.attempts, error.retry_after(), &mut random::below);
+        if !error.is_retryable() || Instant::now() + wait >= self.deadline {
+            return Err(error.not_done(self.not_done));
+        }
+        self.last_failure = Some(error);
+        time::sleep(wait).await;
+        Ok(None)
     }
 }

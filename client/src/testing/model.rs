@@ -95,6 +95,8 @@ pub struct State {
     pub busy: Vec<String>,
     pub get_calls: usize,
     pub heartbeats: usize,
+    /// The heartbeats that the frozen node has got.
+    pub frozen_heartbeats: usize,
     /// The consumer's name in each subscription.
     pub subscribers: Vec<String>,
 }

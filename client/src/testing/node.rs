@@ -308,6 +308,8 @@ impl Braid for FakeNode {
     ) -> Answer<v1::ConsumerGroupHeartbeatResponse> {
         let is_frozen = self.shared.state().frozen == Some(self.node);
         if is_frozen {
+            self.shared.state().frozen_heartbeats += 1;
+            self.shared.changed();
             return pending().await;
         }
         let mut state = self.shared.state();

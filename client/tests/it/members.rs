@@ -116,6 +116,35 @@ async fn a_commit_of_a_shards_end_is_not_confirmed_by_a_lost_lease() {
     }
 }
 
+/// Awaits `joining` while the only node leaves two heartbeats unanswered.
+async fn after_an_outage<T>(cluster: &Cluster, joining: impl Future<Output = T>) -> T {
+    cluster.state().frozen = Some(0);
+    let before = cluster.state().frozen_heartbeats;
+    let thaw = async {
+        cluster.until("a second heartbeat", |state| state.frozen_heartbeats >= before + 2).await;
+        cluster.state().frozen = None;
+    };
+    let (joined, ()) = tokio::join!(soon(joining), thaw);
+    joined
+}
+
+#[tokio::test]
+async fn joining_is_retried_until_the_call_timeout() {
+    let cluster = start(1).await;
+    // One heartbeat has half of it.
+    let options = GroupOptions::default().session(Duration::from_secs(1));
+    let stream = client(&cluster).await.stream(STREAM);
+    after_an_outage(&cluster, stream.group("billing", options.clone())).await.unwrap().leave().await;
+    after_an_outage(&cluster, stream.leases("billing", options.clone())).await.unwrap().leave().await;
+
+    let mut impatient = ClientOptions::default();
+    impatient.call_timeout = Duration::from_secs(2);
+    let stream = Client::connect(cluster.addresses(), impatient).await.unwrap().stream(STREAM);
+    cluster.state().frozen = Some(0);
+    let error = soon(stream.group("billing", options)).await.unwrap_err();
+    assert_eq!((error.kind(), error.certainly_not_done()), (ErrorKind::TimedOut, false));
+}
+
 #[tokio::test]
 async fn a_commit_without_a_response_times_out_and_can_be_repeated() {
     let cluster = start(1).await;

@@ -18,6 +18,7 @@ use super::{Inbox, Shared};
 use crate::admin::shards::ShardId;
 use crate::caller::{Reason, backoff};
 use crate::error::Error;
+use crate::group::member::Joining;
 use crate::group::origin::LeaseOrigin;
 use crate::wire;
 
@@ -55,15 +56,24 @@ impl Heartbeats {
     ) -> Result<Heartbeats, Error> {
         // A cluster that issues no incarnation carries the heartbeat out. With `leaves`, it assigns no shards.
         let request = v1::ConsumerGroupHeartbeatRequest { leaves: true, ..shared.member.heartbeat(Some(0)) };
-        let incarnation = shared.member.send(request).await?.incarnation.ok_or_else(|| {
+        let mut joining = Joining::new(&shared.member.client);
+        let response = loop {
+            if let Some(response) = joining.attempt(shared.member.send(request.clone())).await? {
+                break response;
+            }
+        };
+        let incarnation = response.incarnation.ok_or_else(|| {
             let message = "leases need feature level 7: upgrade all nodes, then run `braid cluster upgrade --finalize`";
             Error::refused(Reason::Unsupported, message.to_owned())
         })?;
         let (granted, offered, tips) = Default::default();
         let mut heartbeats =
             Heartbeats { shared, inbox, deliver, incarnation, renewed: Instant::now(), granted, offered, tips };
-        heartbeats.beat().await?;
-        Ok(heartbeats)
+        loop {
+            if joining.attempt(heartbeats.beat()).await?.is_some() {
+                return Ok(heartbeats);
+            }
+        }
     }
 
     pub async fn run(mut self, mut leaving: watch::Receiver<bool>) {
