@@ -16,6 +16,8 @@ CARRIED_OVER = {
     "widened": "ALTER TABLE users ALTER name TYPE text, ALTER age TYPE int, ALTER id TYPE bigint",
     "rewritten": "ALTER TABLE users ALTER age TYPE smallint USING age + 1",
     "replaced": "CREATE TABLE new (LIKE users INCLUDING ALL); DROP TABLE users; ALTER TABLE new RENAME TO users",
+    "renumbered without its key": """ALTER TABLE users REPLICA IDENTITY FULL, DROP CONSTRAINT users_pkey;
+        UPDATE users SET id = 3 - id; ALTER TABLE users ADD PRIMARY KEY (id), REPLICA IDENTITY DEFAULT""",
 }
 
 

@@ -93,7 +93,15 @@ fn specs_keep_their_bytes() {
 
 #[test]
 fn a_sources_state_keeps_its_bytes() {
-    let shape = TableShape { columns: vec![7], names: 1, attributes: 2, newest_part: 3, parts: 4, files: 5 };
+    let shape = TableShape {
+        columns: vec![7],
+        names: 1,
+        attributes: 2,
+        newest_part: 3,
+        parts: 4,
+        files: 5,
+        primary_key_oid: None,
+    };
     let tracked = TrackedTable {
         name: "t".into(),
         generation: 2,
@@ -131,6 +139,8 @@ fn a_sources_state_keeps_its_bytes() {
         \xc2\x01\x1d\x08\x01\x12\x01d\x1a\x01e \x04(\x050\x068\x07B\x09\n\x01t\x12\x01k\x1a\x01rH\x01";
     assert_eq!(state.encode(1_000).unwrap(), golden);
     assert_eq!(SourceState::decode(golden).unwrap(), state);
+    let without_key = TableShape { primary_key_oid: Some(0), ..TableShape::default() };
+    assert_eq!(without_key.encode_to_vec(), b"8\0");
 }
 
 #[test]

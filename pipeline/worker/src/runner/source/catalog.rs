@@ -46,7 +46,8 @@ const TABLES: &str = r#"
         pg_has_role(relowner, 'USAGE') AS is_owned, row_security_active(c.oid) AS hides_rows,
         has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE') AS may_select,
         members.*, identity.key, coalesce(publication.puballtables, false) AS publishes_all,
-        EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate) AS has_primary_key,
+        coalesce((SELECT oid::bigint FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p' AND NOT condeferrable), 0)
+            AS primary_key_oid,
         (SELECT min(oid::regclass::text) FROM pg_class AS leaf
             WHERE oid = ANY (tree.oids) AND relkind = 'r' AND relreplident <> 'f'
                 AND (relreplident = 'n' OR oid <> c.oid AND NOT identity.key <@ IDENTITY_OF_LEAF)
@@ -135,7 +136,8 @@ pub struct Table {
     is_owned: bool,
     hides_rows: bool,
     may_select: bool,
-    has_primary_key: bool,
+    /// Of the constraint, which outlives a `REINDEX CONCURRENTLY`. 0 if there is none, or it is deferrable.
+    pub primary_key_oid: u32,
     /// The publication is `FOR ALL TABLES`.
     publishes_all: bool,
     /// The table or partition whose replica identity is NOTHING, or lacks a column of the key.
@@ -321,7 +323,7 @@ impl Table {
             !self.key.is_empty() && self.columns().iter().filter(|column| column.is_key).count() == self.key.len();
         let part = self.without_identity.as_deref().unwrap_or_default();
         let full = self.with_generated_identity.as_deref().unwrap_or_default();
-        let key_fix = if self.has_primary_key { "REPLICA IDENTITY DEFAULT" } else { "ADD PRIMARY KEY (…)" };
+        let key_fix = if self.primary_key_oid == 0 { "ADD PRIMARY KEY (…)" } else { "REPLICA IDENTITY DEFAULT" };
         let part_fix = if self.is_partitioned { "FULL" } else { "DEFAULT" };
         found([
             (

@@ -55,6 +55,7 @@ pub async fn describe(
     }
     let ids = identify(capture, index, table.as_ref(), &columns);
     if message.has_full_identity {
+        check_key(capture, index, table.as_ref());
         mark_key(&mut columns, table.as_ref(), &ids);
     }
     for (column, id) in columns.iter_mut().zip(ids) {
@@ -109,6 +110,16 @@ fn identify(capture: &mut Capture<'_>, index: usize, table: Option<&Table>, colu
         request_snapshot(entry, &capture.runner.spec);
     }
     ids.unwrap_or_default()
+}
+
+/// With REPLICA IDENTITY FULL, a change doesn't show whether its table had a key. If it had none, two rows may have shared a value
+/// of today's key, and readers would keep only one of them.
+fn check_key(capture: &mut Capture<'_>, index: usize, table: Option<&Table>) {
+    let entry = &mut capture.output.front.tables[index];
+    let Some(shape) = entry.tracked.as_ref().and_then(|tracked| tracked.shape.as_ref()) else { return };
+    if table.is_some_and(|table| shape::has_other_key(shape, table)) {
+        request_snapshot(entry, &capture.runner.spec);
+    }
 }
 
 /// With REPLICA IDENTITY FULL, the message calls every column a key. The catalog has today's key, which may have been renamed.

@@ -40,6 +40,7 @@ pub fn of_table(table: &Table) -> TableShape {
         newest_part: parts.iter().map(|part| part.oid).max().unwrap_or(0),
         parts: parts_hash(&parts),
         files: files_hash(&parts),
+        primary_key_oid: Some(table.primary_key_oid),
     }
 }
 
@@ -63,7 +64,7 @@ pub fn migration(shape: &TableShape, table: &Table, whole_rows: bool) -> Migrati
         // The truncation of one partition is not published, and looks like VACUUM FULL. So does a time as an unlogged table,
         // which only a publication that names the table prevents.
         Migration::Rewrite
-    } else if is_altered || !new.is_empty() {
+    } else if is_altered || !new.is_empty() || shape.primary_key_oid != Some(table.primary_key_oid) {
         Migration::Definition
     } else {
         Migration::None
@@ -95,6 +96,11 @@ pub fn has_other_types(shape: &TableShape, ids: &[u32], columns: &[Column]) -> b
         shape.columns.get(*id as usize - 1).is_some_and(|class| *class != type_class(&column.type_name))
     };
     ids.iter().zip(columns).any(is_other)
+}
+
+/// Whether the primary key was dropped or added since the shape, even with the same columns.
+pub fn has_other_key(shape: &TableShape, table: &Table) -> bool {
+    shape.primary_key_oid.is_some_and(|oid| oid != table.primary_key_oid)
 }
 
 /// Like [`column_ids`], for a table that the catalog no longer has.
@@ -191,6 +197,15 @@ mod tests {
             let found = column_ids(&of_table(&table(stored)), &table(today), &table(change).columns());
             assert_eq!(found, ids, "{case}");
         }
+    }
+
+    #[test]
+    fn a_shape_that_lacks_its_key_gets_it_without_a_snapshot() {
+        let mut today = table("ab");
+        today.primary_key_oid = 7;
+        let stored = TableShape { primary_key_oid: None, ..of_table(&today) };
+        assert!(!has_other_key(&stored, &today));
+        assert_eq!(migration(&stored, &today, false), Migration::Definition);
     }
 
     #[test]
