@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::{Column, SourceProgress};
+use crate::{Column, SourceProgress, SourceTable};
 
 /// Ends the definitions, if a base follows. JSON has no such byte.
 const SEPARATOR: u8 = 0;
@@ -89,6 +89,16 @@ impl SourceProgress {
     /// The rows that have failed since an operator has last reloaded all tables, or accepted their loss.
     pub fn unresolved_failures(&self) -> u64 {
         self.counts.unwrap_or_default().failed.saturating_sub(self.resolved_failures)
+    }
+}
+
+impl SourceTable {
+    /// The `membership_oid` of a table whose changes were left out, while it had another name or a problem.
+    pub const INTERRUPTED: u32 = u32::MAX;
+
+    /// Whether the source tracks the table, but can't read it now. The entry only remembers the table's exclusions.
+    pub fn is_waiting(&self) -> bool {
+        self.tracked.is_some() && self.membership_oid == SourceTable::INTERRUPTED
     }
 }
 

@@ -31,6 +31,7 @@ impl Peers {
         Some(
             base.tables
                 .into_iter()
+                .filter(|table| !table.is_waiting())
                 .filter_map(|table| table.tracked)
                 .map(|table| (table.name.clone(), table))
                 .collect(),

@@ -94,6 +94,22 @@ def test_an_exclusion_follows_its_column_and_its_table(cli, stream, shop, wareho
     expect_equal(shop, warehouse, "people")
 
 
+def test_a_renamed_excluded_column_stays_out_of_tables_that_wait_or_copy_it(cli, stream, shop, warehouse):
+    shop(f"{USERS} CREATE TABLE archive (id int PRIMARY KEY)")
+    copy_database(cli, shop, stream, warehouse, "--exclude-column=users.pin")
+    wait_for("it has the table", lambda: column_types(warehouse, "users"))
+    shop("""BEGIN; ALTER TABLE users RENAME pin TO code; DROP TABLE archive;
+        CREATE TABLE archive (LIKE users INCLUDING ALL); INSERT INTO archive TABLE users;
+        CREATE TABLE backup (LIKE users INCLUDING ALL); INSERT INTO backup TABLE users;
+        ALTER TABLE users ADD pin text, DROP CONSTRAINT users_pkey; COMMIT""")
+    expect(lambda: shop("SELECT count(*) FROM pg_publication_rel WHERE prrelid = 'users'::regclass"), "0")
+    shop("ALTER TABLE users ADD PRIMARY KEY (id); INSERT INTO users VALUES (2, 'hush', 2, 'hush')")
+    expect(lambda: warehouse("SELECT count(*) FROM users"), "2")
+    assert {event["source"]["table"] for event in events(stream, 1) if "hush" in json.dumps(event)} == set()
+    for table in ("archive", "backup"):
+        expect_waiting(cli, "source", "shop", f"--exclude-column public.{table}.code")
+
+
 def test_a_new_table_with_an_excluded_name_waits_for_a_decision(cli, stream, shop, warehouse):
     shop(DAYS)
     copy_database(cli, shop, stream, warehouse, "--exclude-column=days.pin")

@@ -312,7 +312,8 @@ impl<'a> Capture<'a> {
         }
         for table in &self.catalog {
             let alter = |verb| format!("ALTER PUBLICATION {} {verb} TABLE {}", self.runner.slot, table.without_heirs());
-            let is_read = plan.entries.iter().any(|entry| entry.oid == table.oid) && table.has_replica_identity();
+            let has_entry = plan.entries.iter().any(|entry| entry.oid == table.oid && !entry.is_waiting());
+            let is_read = has_entry && table.has_replica_identity();
             if table.membership_oid != 0 && !is_read {
                 statements.push((table.name(), alter("DROP")));
             }
@@ -398,6 +399,6 @@ impl<'a> Capture<'a> {
             let excluded = entry.tracked.as_ref().map_or(&[][..], |tracked| &tracked.excluded);
             Some((self.name(entry)?.to_string(), table.map(|table| table.definition(excluded)).unwrap_or_default()))
         };
-        self.output.front.tables.iter().filter_map(define).collect()
+        self.output.front.tables.iter().filter(|entry| !entry.is_waiting()).filter_map(define).collect()
     }
 }

@@ -16,8 +16,7 @@ impl Exclusions {
     }
 
     /// Updates the numbers of a table's excluded columns, and returns whether the spec has changed them.
-    /// `is_unexpected`: the table is new, and only a pattern matches it.
-    pub fn apply(&self, tracked: &mut TrackedTable, table: &Table, is_unexpected: bool) -> Result<bool, String> {
+    pub fn apply(&self, tracked: &mut TrackedTable, table: &Table) -> Result<bool, String> {
         let name = table.name();
         let own =
             Vec::from_iter(self.0.iter().filter(|excluded| excluded.table == name).map(|own| own.column.as_str()));
@@ -42,17 +41,15 @@ impl Exclusions {
         if let Some(key) = attributes.find(|attribute| table.key.contains(&attribute.name)) {
             return Err(format!("--exclude-column: {:?} is in the key of {name}", key.name));
         }
-        if is_unexpected {
-            self.check_namesakes(tracked, table)?;
-        }
         Ok(is_taken_back || applied != Some(own.len()))
     }
 
     /// A new table may have another one's rows, as a detached partition or a backup does.
-    fn check_namesakes(&self, tracked: &TrackedTable, table: &Table) -> Result<(), String> {
+    /// `current` has the names that the excluded columns have today.
+    pub fn check_namesakes(&self, tracked: &TrackedTable, table: &Table, current: &[ColumnName]) -> Result<(), String> {
         let included = table.attributes.iter().filter(|attribute| !tracked.excluded.contains(&attribute.number));
         for attribute in included {
-            if let Some(excluded) = self.0.iter().find(|excluded| excluded.column == attribute.name) {
+            if let Some(excluded) = self.0.iter().chain(current).find(|excluded| excluded.column == attribute.name) {
                 let namesake = ColumnName { table: table.name(), column: attribute.name.clone() };
                 return Err(format!(
                     "{namesake} may have the values of the excluded {excluded}: \

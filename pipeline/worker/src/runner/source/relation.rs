@@ -11,7 +11,7 @@ use super::connection::Connection;
 use super::event::Relation;
 use super::pgoutput::{Column, RelationMessage};
 use super::shape;
-use super::tables::{INTERRUPTED, request_snapshot};
+use super::tables::request_snapshot;
 use crate::stall::Stall;
 
 const VISIBILITY_POLL: Duration = Duration::from_millis(20);
@@ -79,7 +79,7 @@ fn find_entry(capture: &mut Capture<'_>, oid: u32, name: &TableName) -> Option<u
     for index in 0..capture.output.front.tables.len() {
         let entry = &capture.output.front.tables[index];
         let is_new = entry.needs_truncation && entry.tracked.as_ref().is_some_and(|tracked| tracked.generation == 0);
-        if entry.oid != oid || is_new {
+        if entry.oid != oid || is_new || entry.is_waiting() {
             continue;
         }
         if capture.name(entry).as_ref() == Some(name) {
@@ -90,7 +90,7 @@ fn find_entry(capture: &mut Capture<'_>, oid: u32, name: &TableName) -> Option<u
         if entry.tracked.is_some() {
             request_snapshot(entry, &capture.runner.spec);
         } else if !entry.needs_snapshot || !entry.snapshot_key.is_empty() {
-            entry.membership_oid = INTERRUPTED;
+            entry.membership_oid = SourceTable::INTERRUPTED;
         }
     }
     found

@@ -71,6 +71,9 @@ pub fn has_work(capture: &Capture<'_>, catalog: &[Table]) -> bool {
     let has_migrated = |entry: &SourceTable| {
         let shape = entry.tracked.as_ref().and_then(|tracked| tracked.shape.as_ref());
         let table = capture.name(entry).and_then(|name| find(catalog, &name));
+        if entry.is_waiting() {
+            return table.is_none();
+        }
         shape
             .zip(table)
             .is_none_or(|(shape, table)| shape::migration(shape, table, tracking.whole_rows) != Migration::None)

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use braid_pipeline::{Selection, Source, SourceTable, TableName, TrackedTable, limits};
+use braid_pipeline::{ColumnName, Selection, Source, SourceTable, TableName, TrackedTable, limits};
 
 use super::catalog::{Server, Table};
 use super::exclusions::Exclusions;
@@ -12,8 +12,6 @@ use crate::sinks::postgres::hash;
 
 /// The `oid` of an entry that is to get the table which has its name now.
 pub const UNBOUND: u32 = 0;
-/// The `membership_oid` of a table whose changes were left out while it had another name.
-pub const INTERRUPTED: u32 = u32::MAX;
 
 pub struct Planner<'a> {
     pub spec: &'a Source,
@@ -53,7 +51,7 @@ impl Planner<'_> {
             let known = self.known.iter().find(|entry| entry.name == name_hash);
             let table = self.catalog.iter().find(|table| table.is_named(&name));
             let entry = if self.spec.tracking.is_some() {
-                self.track(&name, known, table, &mut plan)
+                self.track(&name, known, table, &mut plan).or_else(|| self.waiting_entry(&name, known, table))
             } else {
                 self.keep(&name, known, table, &mut plan)
             };
@@ -102,18 +100,20 @@ impl Planner<'_> {
             // It leaves at a synchronization point, after its last changes.
             return known.cloned();
         }
-        if plan.entries.len() + plan.unpublished.len() >= limits::TRACKED_TABLES_MAX {
+        let read_count = plan.entries.iter().filter(|entry| !entry.is_waiting()).count();
+        if read_count + plan.unpublished.len() >= limits::TRACKED_TABLES_MAX {
             let limit = limits::TRACKED_TABLES_MAX;
             plan.report(name, Some(format!("{name} is left out: a source reads at most {limit} tables")));
             return None;
         }
         let intact = known.filter(|known| table.is_some_and(|table| is_intact(known, table)));
         let mut entry = intact.cloned().unwrap_or_else(|| self.new_entry(name));
-        let tracked = entry.tracked.get_or_insert_with(|| self.new_tracked(name, table));
+        let former = self.former(known, table);
+        let tracked = entry.tracked.get_or_insert_with(|| new_tracked(name, former));
         let was_read = tracked.shape.is_some();
         let is_unexpected =
-            known.is_none() && !self.known.is_empty() && self.selection.names().all(|named| named != *name);
-        match table.map(|table| self.exclusions.apply(tracked, table, is_unexpected)) {
+            former.is_none() && !self.known.is_empty() && self.selection.names().all(|named| named != *name);
+        match table.map(|table| self.exclude(tracked, table, is_unexpected)) {
             Some(Err(problem)) => {
                 plan.report(name, Some(problem));
                 return None;
@@ -155,11 +155,50 @@ impl Planner<'_> {
         Some(SourceTable { oid: table.oid, membership_oid: table.membership_oid, ..entry })
     }
 
-    /// A table that was renamed keeps its excluded columns.
-    fn new_tracked(&self, name: &TableName, table: Option<&Table>) -> TrackedTable {
-        let former = self.known.iter().find(|entry| table.is_some_and(|table| table.oid == entry.oid));
-        let excluded = former.and_then(|entry| entry.tracked.as_ref()).map(|tracked| tracked.excluded.clone());
-        TrackedTable { name: name.to_string(), excluded: excluded.unwrap_or_default(), ..TrackedTable::default() }
+    /// Returns whether the spec has changed the table's exclusions. `is_unexpected`: it is new, and only a pattern matches it.
+    fn exclude(&self, tracked: &mut TrackedTable, table: &Table, is_unexpected: bool) -> Result<bool, String> {
+        let has_changed = self.exclusions.apply(tracked, table)?;
+        if is_unexpected {
+            self.exclusions.check_namesakes(tracked, table, &self.excluded_columns())?;
+        }
+        Ok(has_changed)
+    }
+
+    /// The excluded columns of the known tables, under today's names.
+    fn excluded_columns(&self) -> Vec<ColumnName> {
+        let mut columns = Vec::new();
+        for entry in self.known {
+            let Some(tracked) = &entry.tracked else { continue };
+            let Some(table) = self.catalog.iter().find(|table| table.oid == entry.oid) else { continue };
+            for attribute in tracked.excluded.iter().filter_map(|number| table.attribute(*number)) {
+                columns.push(ColumnName { table: table.name(), column: attribute.name.clone() });
+            }
+        }
+        columns
+    }
+
+    /// The entry that the table has had, under this name or another. `known` is the one with this name.
+    fn former<'e>(&'e self, known: Option<&'e SourceTable>, table: Option<&Table>) -> Option<&'e SourceTable> {
+        let oid = table?.oid;
+        known.into_iter().chain(self.known).find(|entry| entry.oid == oid)
+    }
+
+    /// Stands in for a tracked table that can't be read, so that its exclusions last and its drop is announced.
+    /// It keeps the oid of a table that was replaced: the replacement must still count as new when it is read.
+    fn waiting_entry(
+        &self,
+        name: &TableName,
+        known: Option<&SourceTable>,
+        table: Option<&Table>,
+    ) -> Option<SourceTable> {
+        let former = self.former(known, table).or(known).filter(|entry| entry.tracked.is_some())?;
+        Some(SourceTable {
+            name: hash(&name.to_string()),
+            oid: former.oid,
+            membership_oid: SourceTable::INTERRUPTED,
+            tracked: Some(new_tracked(name, Some(former))),
+            ..SourceTable::default()
+        })
     }
 
     fn new_entry(&self, name: &TableName) -> SourceTable {
@@ -181,6 +220,18 @@ impl Plan {
     fn lose(&mut self, table: &TableName, text: String) {
         self.problems.push(Problem { table: table.clone(), text, is_loss: true });
     }
+}
+
+/// A table keeps the excluded columns of its `former` entry. The spec's exclusions are those of its name.
+fn new_tracked(name: &TableName, former: Option<&SourceTable>) -> TrackedTable {
+    let mut tracked = TrackedTable { name: name.to_string(), ..TrackedTable::default() };
+    if let Some(former) = former.and_then(|entry| entry.tracked.as_ref()) {
+        tracked.excluded.clone_from(&former.excluded);
+        if former.name == tracked.name {
+            tracked.exclusions_hash = former.exclusions_hash;
+        }
+    }
+    tracked
 }
 
 /// Whether the table has been in the publication, without a break, since the entry got it.

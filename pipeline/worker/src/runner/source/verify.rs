@@ -52,7 +52,7 @@ pub async fn begin(capture: &mut Capture<'_>, Point { session, lsn, catalog }: P
     let source = Reader::new(session, runner.connect(Mode::Sql).await?).await?;
     let mut result = Verification { version, delivery, lsn, ..Verification::default() };
     let mut tables = Vec::new();
-    for entry in &front.tables {
+    for entry in front.tables.iter().filter(|entry| !entry.is_waiting()) {
         let table = capture.name(entry).and_then(|name| find(&catalog, &name));
         tables.extend(table.map(|table| Compared::new(table, &Relation::of_table(runner, entry, table))));
     }
