@@ -54,11 +54,12 @@ def test_a_dropped_column_or_table_stays_unless_the_user_asks(cli, stream, shop,
     shop(f"{SHOP} INSERT INTO other VALUES (1); CREATE TABLE keyless (id int PRIMARY KEY)")
     copy_database(cli, shop, stream, warehouse, *["--copy-drops"] * drops)
     expect_equal(shop, warehouse, "users", "other", "keyless")
-    shop("ALTER TABLE keyless DROP CONSTRAINT keyless_pkey")
+    shop("ALTER TABLE users ADD city text DEFAULT 'Oslo'; ALTER TABLE keyless DROP CONSTRAINT keyless_pkey")
+    expect_equal(shop, warehouse, "users")
     expect(lambda: shop("SELECT count(*) FROM pg_publication_rel WHERE prrelid = 'keyless'::regclass"), "0")
-    shop("ALTER TABLE users DROP age; DROP TABLE other, keyless; INSERT INTO users VALUES (2, 'Bo')")
+    shop("ALTER TABLE users DROP age, DROP city; DROP TABLE other, keyless; INSERT INTO users VALUES (2, 'Bo')")
     assert cli("source", "verify", "shop")[0]["equal"]
-    assert warehouse.rows("users") == (["(1,Ann)", "(2,Bo)"] if drops else ["(1,Ann,30)", "(2,Bo,)"])
+    assert warehouse.rows("users") == (["(1,Ann)", "(2,Bo)"] if drops else ["(1,Ann,30,Oslo)", "(2,Bo,,)"])
     assert column_types(warehouse, "other") is None if drops else warehouse.rows("other") == ["(1)"]
     assert column_types(warehouse, "keyless") == (None if drops else {"id": "integer"})
 

@@ -161,7 +161,8 @@ impl Layout {
     fn retire(&self, column: &Column, wanted: &Layout, actions: &mut Vec<String>) -> Column {
         let mut retired = Column { is_dropped: true, ..column.clone() };
         if !column.is_dropped {
-            actions.push(format!("ALTER {} DROP NOT NULL", quote(&column.name)));
+            // New rows must get null: a default would pass for the source's value.
+            actions.push(format!("ALTER {0} DROP NOT NULL, ALTER {0} DROP DEFAULT", quote(&column.name)));
         }
         if wanted.current().any(|other| other.name == column.name) {
             let with_suffix = |number: u32| {
@@ -230,7 +231,7 @@ mod tests {
         let Migration { actions, conflict, .. } = before.migrate(&after, false);
         let expected = [
             r#"ALTER "id" TYPE bigint"#,
-            r#"ALTER "total" DROP NOT NULL"#,
+            r#"ALTER "total" DROP NOT NULL, ALTER "total" DROP DEFAULT"#,
             r#"RENAME "total" TO "total_dropped_1""#,
             r#"RENAME "cents" TO braid_renamed_3"#,
             r#"RENAME braid_renamed_3 TO "total""#,
