@@ -48,6 +48,16 @@ def test_an_insert_replaces_a_row_that_the_copy_has_already(cli, stream, shop, w
     expect_equal(shop, warehouse, "users")
 
 
+def test_a_key_may_change_its_spelling(cli, stream, shop, warehouse):
+    """With so many keys, some reach the copy in their new spelling before the old one is deleted."""
+    shop("CREATE TABLE tags (id jsonb PRIMARY KEY)")
+    shop("INSERT INTO tags SELECT jsonb_build_array(n) FROM generate_series(1, 100) n")
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "tags")
+    shop("UPDATE tags SET id = jsonb_build_array((id ->> 0)::numeric(5,1))")
+    assert cli("source", "verify", "shop")[0]["equal"]
+
+
 def test_a_truncation_empties_only_its_table(cli, stream, shop, warehouse):
     shop(SHOP)
     copy_database(cli, shop, stream, warehouse)

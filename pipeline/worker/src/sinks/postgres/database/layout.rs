@@ -14,6 +14,18 @@ use crate::sinks::postgres::table::quote;
 
 /// The id of a column that stands for none of the source's.
 const NO_ID: u32 = 0;
+/// Common types of keys whose equal values have the same text. Their statements need not compare or update it.
+const TYPES_WITH_ONE_SPELLING: [&str; 9] = [
+    "smallint",
+    "integer",
+    "bigint",
+    "uuid",
+    "text",
+    "character varying",
+    "date",
+    "timestamp with time zone",
+    "timestamp without time zone",
+];
 
 /// Part of a stored format.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -186,9 +198,9 @@ impl Column {
         Column { id: NO_ID, name, is_dropped: true, ..Column::default() }
     }
 
-    /// Whether equal values can differ as text, as 1.0 and 1.00 do.
+    /// Whether equal values may differ as text, as 1.0 and 1.00 do, also within an array, a range or `jsonb`.
     pub fn has_spellings(&self) -> bool {
-        matches!(self.cast.rsplit('.').next(), Some("numeric" | "citext" | "interval"))
+        !TYPES_WITH_ONE_SPELLING.contains(&self.cast.as_str())
     }
 
     fn to_sql(&self) -> String {
