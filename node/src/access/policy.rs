@@ -183,8 +183,9 @@ impl Policy {
 
     /// Whether it allows the call by the action's name, or lets the user change its own policy.
     fn allows_all_rights(&self, asking: &Asking) -> bool {
-        let allows_by_name =
-            |statement: &Statement| statement.names(asking.action) && statement.decide(asking) == Decision::Allowed;
+        let allows_by_name = |statement: &Statement| {
+            statement.spells_out(asking.action) && statement.decide(asking) == Decision::Allowed
+        };
         let change_access = Asking { action: Operation::get("braid:ChangeAccess"), ..*asking };
         self.0.iter().any(allows_by_name) || self.decide(&change_access) == Decision::Allowed
     }
@@ -243,7 +244,7 @@ impl Statement {
     }
 
     /// Whether its Action spells out this one.
-    fn names(&self, action: &Operation) -> bool {
+    fn spells_out(&self, action: &Operation) -> bool {
         let Patterns { is_negated, patterns } = &self.actions;
         !is_negated && patterns.iter().any(|pattern| pattern.eq_ignore_ascii_case(action.id))
     }
