@@ -5,7 +5,6 @@ import logging
 import os
 import random
 import resource
-import shutil
 import signal
 import sys
 import tempfile
@@ -48,9 +47,10 @@ def main() -> int:
 
     if deployment.violations:
         print(*deployment.violations, sep="\n")
-        print(f"FAIL: seed {plan.seed}. The logs and the data are in {plan.directory}")
+        print(f"FAIL: seed {plan.seed}. The logs are in {deployment.logs}")
+        print(f"To see the data: mount -o loop {deployment.image} {deployment.work}")
         return 1
-    shutil.rmtree(deployment.work)
+    deployment.image.unlink()
     print(f"PASS: seed {plan.seed}. The logs are in {deployment.logs}")
     return 0
 

@@ -9,7 +9,8 @@ from .deployment import Deployment
 from .history import Violation
 
 PAUSE_S = 10
-FILE_BYTES = 4 << 20
+# If the nodes freed nothing, this would exceed the growth that `health.check_levels` allows.
+FILE_BYTES = 12 << 20
 
 # Names come again, so a new stream may meet what its namesake has left behind.
 NAMES = 5

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from . import disk
 from .cli import Cli
 from .cluster import Cluster
 from .history import Ledger, Record, Violation
@@ -69,7 +70,8 @@ class Deployment(contextlib.ExitStack):
         self.logs = plan.directory / "logs"
         self.work = plan.directory / "work"
         self.logs.mkdir()
-        self.work.mkdir()
+        self.image = plan.directory / "work.ext4"
+        disk.mount_new(self.image, self.work)
         self.violations: list[Violation] = []
         self._journal = Journal(self.logs, self.violations)
         # Each zone has two nodes and a spare machine.

@@ -217,6 +217,10 @@ class Run:
         if self._plan.length_s < health.LEVEL_RUN_MIN_S or not ran_to_the_end:
             log(f"NOT JUDGED: whether memory, files and disk use level off needs a run of {health.LEVEL_RUN_MIN_S} s")
             return
+        groups = self._deployment.main.cli.ask("cluster", "status")["groups"]
+        purged = [group for group in groups if group["group"] != 0 and group["purged_index"] > 0]
+        if self._plan.has("churn") and self._plan.has("tiering"):
+            self._expect("trimming", len(purged), "Raft groups have deleted segments")
         levels = health.levels(self._samples, self._plan.length_s)
         log("medians of the middle and the last third:")
         for level in levels:

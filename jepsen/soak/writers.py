@@ -229,6 +229,13 @@ class AgentWriter(Writer):
         if self._lines % self.LINES_PER_FILE == 0:
             self._log.rename(f"{self._log}.{self._lines}")
             self._log.touch()
+            self._remove_sent_files()
+
+    def _remove_sent_files(self) -> None:
+        """If the agent is wrong about a file, its lines are lost."""
+        for file in self._log.parent.glob(f"{self._log.name}.*"):
+            if self.stream.owner.attempt("agent", "status", "--config", self._config, file).returncode == 0:
+                file.unlink()
 
     def close(self) -> None:
         self.stream.owner.run("agent", "status", "--config", self._config, "--wait=1m")
