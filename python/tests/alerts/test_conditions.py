@@ -154,7 +154,7 @@ def test_keys_and_signs_of_life_in_any_spelling(client, cli, stream, replace_wor
     for name in "ids", "nested", "beats":
         cli("alert", "delete", name, "--yes")
 
-    cli("schema", "set", stream.name, "--format=csv", "temp double")
+    cli("schema", "set", stream.name, "--format=csv", "temp double", "--force")
     cli("alert", "create", "typed", "--stream", stream.name, "--by=_key", "--silent=1s")
     put(stream, ['"an open quote'], key="malformed")
     wait_for("its key", lambda: ("firing", "malformed") in states(transitions(client, stream, "typed")))
