@@ -70,7 +70,7 @@ def run_unmutated(simulator: Simulator, seed: str, cpu_seconds: float) -> list[R
     runs: list[Run] = []
     first = hash_text(seed) % 10**12
     while (remaining := cpu_seconds - sum(run.cpu_seconds for run in runs)) > 0:
-        run = simulator.run(first + len(runs), None, remaining + cpu_seconds)
+        run = simulator.run(first + len(runs), [], remaining + cpu_seconds)
         if run.failure:
             sys.exit(f"seed {run.seed} fails without a mutant: {run.failure}")
         runs.append(run)
@@ -106,7 +106,7 @@ def hunt(simulator: Simulator, mutant: Mutant, unmutated: list[Run], cpu_seconds
 
 def run_mutated(simulator: Simulator, mutant: Mutant, unmutated: Run, cpu_seconds: float) -> Run:
     spin_seconds = SPIN_SECONDS + SPIN_FACTOR * unmutated.cpu_seconds
-    run = simulator.run(unmutated.seed, mutant.id, min(cpu_seconds, spin_seconds))
+    run = simulator.run(unmutated.seed, [mutant.id], min(cpu_seconds, spin_seconds))
     if run.is_cut_off and spin_seconds <= cpu_seconds:
         return replace(run, failure=f"[spin] the seed takes {unmutated.cpu_seconds:.1f} s without the mutant")
     return run

@@ -12,6 +12,7 @@ from pathlib import Path
 import by_simulator
 import by_tests
 from areas import CODE, PROFILES
+from census import Census
 from seeds import Simulator
 
 # The simulator must catch this share of the mutants that are labelled harmful.
@@ -31,6 +32,12 @@ def parse_arguments() -> argparse.Namespace:
     choice.add_argument("--draw", type=int, metavar="N", help="draw N mutants at random")
     choice.add_argument("--labels", type=Path, metavar="FILE", help="run the mutants that FILE labels harmful")
     simulator.add_argument("--list", action="store_true", help="print the mutants for labelling, and run nothing")
+    simulator.add_argument(
+        "--census",
+        type=float,
+        metavar="MINUTES",
+        help="list the survivors of a large draw within this time, by running many mutants at once",
+    )
     simulator.add_argument("--seconds", type=float, default=120, help="CPU seconds for each mutant (default: 120)")
     simulator.add_argument("--profile", help="the simulator's profile (default: mixed, or deliveries for the runner)")
     for judge in (tests, simulator):
@@ -52,6 +59,9 @@ def judge_by_simulator(arguments: argparse.Namespace) -> bool:
     simulator = Simulator(program, arguments.profile or PROFILES[arguments.code])
     unmutated = by_simulator.run_unmutated(simulator, arguments.seed, arguments.seconds)
     by_simulator.report_reach(arguments.code, mutants, unmutated, program.with_name("reached.txt"))
+    if arguments.census:
+        Census(simulator, chosen, unmutated).run(arguments.census * 60, arguments.jobs)
+        return True
     caught = by_simulator.judge(simulator, chosen, unmutated, arguments.seconds, arguments.jobs)
     print(f"{caught} of {len(chosen)} mutants caught by {program}")
     # A draw without labels includes harmless mutants, so it has no target.

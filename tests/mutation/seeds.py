@@ -1,4 +1,4 @@
-"""Runs one seed of the simulator in a process of its own, with or without a mutant."""
+"""Runs one seed of the simulator in a process of its own, with or without mutants."""
 
 import os
 import re
@@ -29,11 +29,12 @@ class Simulator:
     program: Path
     profile: str
 
-    def run(self, seed: int, mutant: int | None, cpu_seconds_max: float) -> Run:
+    def run(self, seed: int, mutants: list[int], cpu_seconds_max: float) -> Run:
         limits = f'ulimit -S -c 0 -v {MEMORY_KIB} -t {int(cpu_seconds_max) + 1} && exec "$@"'
         command = ["bash", "-c", limits, "bash", str(self.program), "--seed", str(seed), "--profile", self.profile]
+        environment = {"MUTANT": ",".join(str(mutant) for mutant in mutants)}
         with tempfile.TemporaryFile() as file:
-            process = subprocess.Popen(command, env={"MUTANT": str(mutant)}, stdout=file, stderr=file)
+            process = subprocess.Popen(command, env=environment, stdout=file, stderr=file)
             _, status, usage = os.wait4(process.pid, 0)
             process.returncode = os.waitstatus_to_exitcode(status)
             file.seek(0)
