@@ -26,6 +26,9 @@ use crate::world::Topology;
 /// In the mixed profile, every Nth seed is the swarm's. Those still take about a third of the time.
 const SWARM_EVERY: u64 = 25;
 
+/// In the mixed profile, every Nth of the other seeds has a mirror. No other world copies records with their producers' numbers.
+const MIRRORS_EVERY: u64 = 37;
+
 /// The share of small worlds that have a delivery, per mille.
 const DELIVERIES_PER_MILLE: u64 = 120;
 
@@ -106,7 +109,7 @@ pub enum Profile {
     Swarm,
     /// A few seconds of a small cluster with a few features.
     Small,
-    /// Mostly `Small`, sometimes `Swarm`. The command line's default.
+    /// Mostly `Small`, sometimes `Swarm` or `Mirrors`. The command line's default.
     Mixed,
     /// Five nodes, sixteen groups, about fifty writes a second, and every fault. Speed is measured with it.
     Reference,
@@ -190,6 +193,7 @@ impl Plan {
     pub fn draw(seed: u64, profile: Profile) -> Plan {
         let mut plan = match profile {
             Profile::Mixed if seed.is_multiple_of(SWARM_EVERY) => Plan::draw_large(seed, Profile::Swarm),
+            Profile::Mixed if seed.is_multiple_of(MIRRORS_EVERY) => Plan::draw_mirror(seed),
             Profile::Deliveries => Plan::draw_delivery(seed),
             Profile::Mirrors => Plan::draw_mirror(seed),
             Profile::Mixed | Profile::Small if Rng::of(seed, "has a delivery").chance(DELIVERIES_PER_MILLE) => {

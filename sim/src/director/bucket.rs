@@ -5,6 +5,7 @@ use std::time::Duration;
 use braid_env::bucket::folder_of;
 use braid_env::bucket::sim::{Faults, SimBucket};
 use braid_env::time;
+use braid_stream::tier::manifest::Listing;
 use bytes::Bytes;
 
 use crate::checkers::bucket::is_in_a_group;
@@ -38,7 +39,9 @@ pub async fn trouble_bucket(bucket: SimBucket, seed: u64, duration: Duration) {
 /// Deletes an object, or flips one of its bits. Returns its key, and what it held.
 pub fn spoil_object(bucket: &SimBucket, seed: u64) -> Option<(String, Bytes)> {
     let mut rng = Rng::of(seed, "spoiled object");
-    let (key, content) = any_object(bucket, &mut rng)?;
+    // Few objects are manifests, and their loss takes paths of its own.
+    let manifest = if rng.chance(300) { any_manifest(bucket, &mut rng) } else { None };
+    let (key, content) = manifest.or_else(|| any_object(bucket, &mut rng))?;
     if content.is_empty() || rng.chance(500) {
         bucket.set(&key, None);
     } else {
@@ -103,4 +106,10 @@ pub fn next_claim_of_a_copy(claim: &[u8]) -> Bytes {
 fn any_object(bucket: &SimBucket, rng: &mut Rng) -> Option<(String, Bytes)> {
     let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| is_in_a_group(key)));
     rng.pick(&objects).cloned()
+}
+
+fn any_manifest(bucket: &SimBucket, rng: &mut Rng) -> Option<(String, Bytes)> {
+    let mut manifests = Vec::from_iter(bucket.objects());
+    manifests.retain(|(key, content)| is_in_a_group(key) && Listing::decode(content).is_ok());
+    rng.pick(&manifests).cloned()
 }

@@ -94,9 +94,9 @@ impl Run {
             workload::read_despite_loss(&recorder, &answering, LIVENESS, &loss, &expected).await
         };
         self.as_client(read).await;
-        let accepted = object.filter(|_| self.level() >= Level::OPERATIONS && rng.chance(600));
+        let accepted = object.filter(|_| self.level() >= Level::OPERATIONS && rng.chance(850));
         if let Some(object) = accepted {
-            self.accept_loss(object, &before).await?;
+            self.accept_loss(object, &before, rng.u64()).await?;
         }
         if rng.chance(400) {
             return Ok(());
@@ -116,7 +116,7 @@ impl Run {
     }
 
     /// After a restart, readers get all records that arrived outside the object's time, and no others than `before`.
-    async fn accept_loss(&self, object: Object, before: &[Found]) -> Checked {
+    async fn accept_loss(&self, object: Object, before: &[Found], seed: u64) -> Checked {
         self.do_chore(Chore::AcceptLosses).await;
         self.do_chore(Chore::NoticeRecovery).await;
         self.cycle_power().await?;
@@ -124,6 +124,11 @@ impl Run {
         let is_kept = |found: &&Found| !found.may_be_in(&object) || after.contains(found);
         let is_right = before.iter().filter(is_kept).eq(&after);
         require(is_right, bucket::NAME, format!("the accepted loss of object {} has hit other records", object.id.0))?;
+        let before = before.to_vec();
+        let read = |recorder, answering| async move {
+            workload::read_across_gaps(&recorder, &answering, LIVENESS, seed, &before, &after).await
+        };
+        self.as_client(read).await;
         self.do_chore(Chore::NoticeRecovery).await;
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::history::Recorder;
 /// A consumer tries again after any error, also after this one.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
-/// The number of records outside a lost object that the trial reads one by one.
+/// The number of records outside a lost object that the trial reads one by one, and of times from which it reads.
 const SEEKS: usize = 4;
 
 /// A readable record.
@@ -77,6 +77,61 @@ async fn read_beside(client: &Client, loss: &Loss, expected: &[Found]) -> Result
         if first.as_ref().and_then(|batch| batch.records.first()) != Some(record) {
             return Err(format!("record {} of stream {stream} is not found", record.sequence_number).into());
         }
+    }
+    Ok(())
+}
+
+/// Reads from the times of some records after a loss was accepted. `before` and `after` are what [`read_all`] has returned.
+pub async fn read_across_gaps(
+    recorder: &Recorder,
+    answering: &Answering,
+    bound: Duration,
+    seed: u64,
+    before: &[Found],
+    after: &[Found],
+) {
+    let kept = Vec::from_iter(after);
+    let lost = Vec::from_iter(before.iter().filter(|found| !after.contains(found)));
+    let mut dice = Dice::of(seed);
+    let mut starts = Vec::new();
+    for records in [&kept, &lost] {
+        starts.extend((0..SEEKS.min(records.len())).map(|_| *dice.one_of(records)));
+    }
+    for start in starts {
+        let read = |client| async move { check_read_since(&client, start, before, after).await };
+        retry_until_done(recorder, answering, "a read by time across an accepted loss", bound, read).await;
+    }
+}
+
+/// A reader gets all remaining records since the time of `start`, and is told of each lost one since then.
+///
+/// Nodes don't know the times of lost records. So the reader may also be told of earlier ones, but only of those in the same gap.
+async fn check_read_since(client: &Client, start: &Found, before: &[Found], after: &[Found]) -> Result<(), Failure> {
+    let time = start.record.arrival;
+    let mut options = reading_to_the_tip();
+    options.shards = Some([start.shard].into());
+    options.positions.insert(start.shard, Position::AtTimestamp(time));
+    let mut consumer = client.consumer(&start.stream, options).await?;
+    let mut records = Vec::new();
+    let mut missed = 0;
+    while let Some(batch) = consumer.next().await {
+        let batch = batch?;
+        if batch.shard == start.shard {
+            missed += batch.missed as usize;
+            records.extend(batch.records);
+        }
+    }
+
+    let in_shard = before.iter().filter(|found| found.stream == start.stream && found.shard == start.shard);
+    let (earlier, since): (Vec<_>, Vec<_>) = in_shard.partition(|found| found.record.arrival < time);
+    let (kept, lost): (Vec<&Found>, Vec<&Found>) = since.into_iter().partition(|found| after.contains(found));
+    let from = format!("from the time of record {} of stream {}", start.record.sequence_number, start.stream);
+    if !kept.iter().map(|found| &found.record).eq(&records) {
+        return Err(format!("{from}, a reader gets {} records instead of {}", records.len(), kept.len()).into());
+    }
+    let lost_just_before = earlier.iter().rev().take_while(|found| !after.contains(found)).count();
+    if !(lost.len()..=lost.len() + lost_just_before).contains(&missed) {
+        return Err(format!("{from}, a reader is told of {missed} lost records instead of {}", lost.len()).into());
     }
     Ok(())
 }

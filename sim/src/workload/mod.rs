@@ -60,7 +60,7 @@ pub use dice::Dice;
 pub use editor::ERROR_STREAM;
 pub use final_read::final_read;
 pub use liveness::{Answering, liveness};
-pub use lost_object::{Found, Loss, read_all, read_despite_loss};
+pub use lost_object::{Found, Loss, read_across_gaps, read_all, read_despite_loss};
 pub use moments::open_at;
 pub use outage::may_stop;
 pub use round_trips::round_trips;
