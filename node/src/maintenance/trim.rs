@@ -81,7 +81,7 @@ async fn locate_distant(reader: &GroupReader, now_ms: u64) -> FirstKept {
     let (mut wanted, mut retentions) = (Vec::new(), BTreeMap::new());
     for extent in reader.with_distant_records() {
         let oldest_kept = Position::Time(now_ms.saturating_sub(extent.shard.retention_ms));
-        wanted.extend(reader.distant_holder(&extent, oldest_kept));
+        wanted.extend(reader.distant_lookup(&extent, oldest_kept));
         retentions.insert(extent.shard.id, extent.shard.retention_ms);
     }
     reader

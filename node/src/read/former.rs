@@ -72,10 +72,37 @@ pub struct Located {
     pub time_ms: u64,
 }
 
+/// A lookup that the record index can't answer.
+pub struct DistantLookup {
+    /// A former home, or this group for its objects.
+    group: GroupId,
+    shard: ShardId,
+    position: Position,
+    /// The extent that has the answer.
+    offsets: Range<Offset>,
+}
+
+impl DistantLookup {
+    /// `None` if the group has found a record of a later extent. A trim up to it would remove the extents in between.
+    fn check(&self, found: Located) -> Option<Located> {
+        let first = found.first.max(self.offsets.start);
+        self.offsets.contains(&first).then_some(Located { first, ..found })
+    }
+}
+
 impl Extent {
     /// The sealed extent that has the first record at or after `position`, unless this group's log has it.
     pub fn sealed_at(&self, position: Position) -> Option<SealedExtent> {
         self.sealed.get(self.sealed.partition_point(|extent| !extent.reaches(position))).copied()
+    }
+
+    /// The offsets of the extent, sealed or not, that has the first record at or after `position`.
+    ///
+    /// A group knows its records of the shard, but not which extent each is in. So what it finds must be held to these.
+    pub fn offsets_at(&self, position: Position) -> Range<Offset> {
+        let (earlier, rest) = self.sealed.split_at(self.sealed.partition_point(|extent| !extent.reaches(position)));
+        let start = earlier.last().map_or(self.shard.trimmed, |extent| extent.end);
+        start..rest.first().map_or(self.shard.next, |extent| extent.end)
     }
 }
 
@@ -90,24 +117,26 @@ impl GroupReader {
         })
     }
 
-    /// The group to ask for a position that the record index can't find: a former home, or this one for its objects.
-    pub fn distant_holder(&self, extent: &Extent, position: Position) -> Option<(GroupId, ShardId, Position)> {
-        let own = || self.group.state(|group| group.may_have_evicted(extent.shard.id, position).then_some(group.id()));
-        Some((extent.sealed_at(position).map(|sealed| sealed.group).or_else(own)?, extent.shard.id, position))
+    /// `None` if the record index can find the position.
+    pub fn distant_lookup(&self, extent: &Extent, position: Position) -> Option<DistantLookup> {
+        let shard = extent.shard.id;
+        let own = || self.group.state(|group| group.may_have_evicted(shard, position).then_some(group.id()));
+        let group = extent.sealed_at(position).map(|sealed| sealed.group).or_else(own)?;
+        Some(DistantLookup { group, shard, position, offsets: extent.offsets_at(position) })
     }
 
     /// Looks positions up with one request for each group, perhaps some seconds too early. Leaves out those that fail.
-    pub async fn estimate_all(&self, wanted: Vec<(GroupId, ShardId, Position)>) -> Vec<(ShardId, Located)> {
+    pub async fn estimate_all(&self, wanted: Vec<DistantLookup>) -> Vec<(ShardId, Located)> {
         let is_known = self.group.state(|group| group.level() >= Level::TIERS);
         let request = if is_known { FormerRequest::Estimate } else { FormerRequest::Locate };
         let mut by_group = BTreeMap::<GroupId, Vec<_>>::new();
-        for (group, shard, position) in wanted {
-            by_group.entry(group).or_default().push((shard, position));
+        for lookup in wanted {
+            by_group.entry(lookup.group).or_default().push(lookup);
         }
-        let asked = by_group.into_iter().map(|(group, positions)| async move {
-            let found =
-                self.ask_positions(group, positions.len(), request(positions.clone())).await.unwrap_or_default();
-            positions.into_iter().zip(found).filter_map(|((shard, _), found)| Some((shard, found?)))
+        let asked = by_group.into_iter().map(|(group, lookups)| async move {
+            let positions = lookups.iter().map(|lookup| (lookup.shard, lookup.position)).collect();
+            let found = self.ask_positions(group, lookups.len(), request(positions)).await.unwrap_or_default();
+            lookups.into_iter().zip(found).filter_map(|(lookup, found)| Some((lookup.shard, lookup.check(found?)?)))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

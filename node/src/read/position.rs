@@ -34,13 +34,14 @@ impl GroupReader {
             // Kinesis.
             IteratorKind::AtTimestamp(ms) => {
                 let ms = if planted(Bug::TimestampSkipsEqual) { ms.saturating_add(1) } else { ms };
-                if let Some(sealed) = extent.sealed_at(Position::Time(ms)) {
-                    let found = self.locate(sealed.group, shard, Position::Time(ms)).await?;
-                    found.ok_or_else(|| trimmed(sealed.group))?.first.min(sealed.end)
+                let position = Position::Time(ms);
+                let first = if let Some(sealed) = extent.sealed_at(position) {
+                    self.locate(sealed.group, shard, position).await?.ok_or_else(|| trimmed(sealed.group))?.first
                 } else {
-                    let found = self.locate_here(shard, Position::Time(ms), Precision::Slice).await?;
-                    found.map_or(it.next, |entry| entry.first.min(it.next))
-                }
+                    self.locate_here(shard, position, Precision::Slice).await?.map_or(it.next, |found| found.first)
+                };
+                let offsets = extent.offsets_at(position);
+                first.max(offsets.start).min(offsets.end)
             }
         };
         Ok(extent.readable(offset))

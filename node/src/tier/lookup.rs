@@ -81,7 +81,7 @@ impl ColdShard {
     /// The first slice or step with a record at or after `position`.
     ///
     /// Nobody knows the times of lost records. So a time among them leads to the first: a reader is told of them all, and retention
-    /// removes none early.
+    /// removes none early. That result may begin in an earlier extent of a shard that has moved.
     pub async fn locate(&self, position: Position, precision: Precision) -> Result<Option<Span>, ObjectError> {
         let found = match position {
             Position::Offset(offset) => self.find_offset(offset).await?,
@@ -89,6 +89,7 @@ impl ColdShard {
         };
         if let Position::Time(ms) = position
             && found.follows_loss
+            && found.block.as_ref().is_none_or(|block| ms <= block.span().first_ms)
             && let Some(gap) = self.gap_before(found.block.as_ref(), ms).await?
         {
             return Ok(Some(gap));
@@ -148,22 +149,32 @@ impl ColdShard {
         }
     }
 
-    /// The given-up records that end at the block, or else where the evicted ones end. They get the time `ms`.
+    /// The offsets between the block and the readable record before it. Without a block, they end where the evicted ones end.
+    ///
+    /// They are given up, or in another group's extent: only the shard's home can tell. They get the time `ms`.
     async fn gap_before(&self, block: Option<&BlockRef>, ms: u64) -> Result<Option<Span>, ObjectError> {
-        let (mut candidates, evicted) = self.group.state(|state| {
-            let trimmed = state.stored_shard(self.shard).map_or(0, |shard| shard.trimmed.0);
-            (trimmed.max(state.first_appended(self.shard, ms).0)..0, state.tier().evicted(self.shard))
+        let (trimmed, evicted) = self.group.state(|state| {
+            let trimmed = state.stored_shard(self.shard).map_or(Offset::ZERO, |shard| shard.trimmed);
+            (trimmed, state.tier().evicted(self.shard))
         });
         let end = block.map_or(evicted, |block| block.span().first);
-        candidates.end = end.0;
+        let mut candidates = trimmed.0..end.0;
+        // If a loss that is not accepted borders on the gap, nobody knows where the gap begins.
+        let mut record_before = Ok(());
         while !candidates.is_empty() {
             let middle = candidates.start.midpoint(candidates.end);
-            match self.look_up(Offset(middle)).await {
-                Ok(Lookup::GivenUp { end: gap_end }) if gap_end >= end => candidates.end = middle,
-                Ok(_) | Err(ObjectError::Lost { .. }) => candidates.start = middle + 1,
+            match self.find_offset(Offset(middle)).await {
+                Ok(found) if found.block.as_ref().is_none_or(|next| next.span().first >= end) => {
+                    candidates.end = middle
+                }
+                earlier @ (Ok(_) | Err(ObjectError::Lost { .. })) => {
+                    record_before = earlier.map(drop);
+                    candidates.start = middle + 1;
+                }
                 Err(error) => return Err(error),
             }
         }
+        record_before?;
         let first = Offset(candidates.start);
         Ok((first < end).then_some(Span { shard: self.shard.index, first, end, first_ms: ms, last_ms: ms }))
     }

@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use braid_backup::{Damage, withdraw_losses};
-use braid_client::{ConsumerOptions, Position, PutRecord, StreamSettings};
+use braid_client::{ConsumerOptions, GroupId, Position, PutRecord, Record, Shard, StreamSettings};
 use braid_env::time;
 use braid_stream::tier::manifest::Listing;
 
@@ -86,6 +86,66 @@ fn lose_and_regain(choose: fn(usize) -> usize) {
             }
         },
     );
+}
+
+/// A group's objects have gaps where the shard was elsewhere, and the objects of another shard lie between them.
+#[test]
+fn an_accepted_loss_harms_no_other_extent_of_a_shard_that_has_moved() {
+    play(
+        |config| config.data_groups = 2,
+        async |stage| {
+            stage.client.update_shard_count("s", 2).await.unwrap();
+            stage.client.wait_active("s").await.unwrap();
+            let shards =
+                Vec::from_iter(stage.client.list_shards("s").await.unwrap().into_iter().filter(Shard::is_open));
+            let [moving, staying] = &shards[..] else { panic!("{shards:?}") };
+            stage.client.move_shards("s", &[staying.id], GroupId(1)).await.unwrap();
+            for (number, home) in (0..).zip([1, 2, 1, 2, 1]) {
+                stage.client.move_shards("s", &[moving.id], GroupId(home)).await.unwrap();
+                for shard in [moving, staying] {
+                    let put = PutRecord::new("k", record(number)).explicit_hash_key(shard.keys.start());
+                    stage.client.append("s", vec![put], None).await.unwrap();
+                    stage.evicted().await;
+                }
+            }
+            let (all, _) = read_shard(&stage, moving, Position::TrimHorizon).await;
+            assert_eq!(all.len(), 5);
+
+            for (key, bytes) in stage.objects() {
+                stage.world.bucket.set(&key, None);
+                assert_eq!(accept(&stage).await, 1);
+                stage.restart().await;
+                // Several trims.
+                time::sleep(6 * SECOND).await;
+                let (kept, missed) = read_shard(&stage, moving, Position::TrimHorizon).await;
+                assert_eq!(kept.len() + missed, all.len(), "without {key}");
+                for (nth, start) in all.iter().enumerate() {
+                    let (found, missed) = read_shard(&stage, moving, Position::AtTimestamp(start.arrival)).await;
+                    let expected = all[nth..].iter().filter(|record| kept.contains(record));
+                    assert!(found.iter().eq(expected), "without {key}, from record {nth}");
+                    assert_eq!(found.len() + missed, all.len() - nth, "without {key}, from record {nth}");
+                }
+                stage.world.bucket.set(&key, Some(bytes));
+                assert_eq!(withdraw_losses(&stage.client, "s").await.unwrap(), 1);
+                assert!(read_shard(&stage, moving, Position::TrimHorizon).await.0 == all, "{key} is back");
+            }
+        },
+    );
+}
+
+/// Returns the records, and how many the reader was told that it missed.
+async fn read_shard(stage: &Stage, shard: &Shard, start: Position) -> (Vec<Record>, usize) {
+    let mut options = ConsumerOptions::default().until_tip(true).shards([shard.id]);
+    options.start = start;
+    let mut consumer = stage.client.consumer("s", options).await.unwrap();
+    let mut records = Vec::new();
+    let mut missed = 0;
+    while let Some(batch) = consumer.next().await {
+        let batch = batch.unwrap();
+        missed += batch.missed as usize;
+        records.extend(batch.records);
+    }
+    (records, missed)
 }
 
 #[test]

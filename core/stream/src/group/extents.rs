@@ -68,15 +68,6 @@ impl Group {
         self.extents.chains.get(&shard).map_or(&[], Vec::as_slice)
     }
 
-    /// Where the other homes' extents of a [stored shard](Group::stored_shards) end, of those before the time `ms`. 0 if there are none.
-    pub fn first_appended(&self, shard: ShardId, ms: u64) -> Offset {
-        let departed = self.extents.departed.get(&shard).map(|moved| moved.extents.as_slice());
-        let mut extents = departed.unwrap_or(self.sealed_extents(shard)).iter();
-        extents
-            .rfind(|extent| extent.group != self.id() && extent.last_time_ms < ms)
-            .map_or(Offset::ZERO, |extent| extent.end)
-    }
-
     /// This group's shards that have sealed extents, with these.
     pub fn moved_in(&self) -> impl Iterator<Item = (&Shard, &[SealedExtent])> {
         self.extents.chains.iter().filter_map(|(id, chain)| Some((self.shard(*id)?, chain.as_slice())))

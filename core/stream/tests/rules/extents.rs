@@ -150,18 +150,6 @@ fn a_group_counts_only_the_bytes_that_it_has_appended_itself() {
 }
 
 #[test]
-fn a_groups_own_records_begin_after_those_of_other_homes() {
-    let mut cluster = with_records(3);
-    cluster.move_to(SECOND);
-    assert_eq!(
-        [FIRST, SECOND].map(|home| cluster.groups[&home].first_appended(SHARD, u64::MAX)),
-        [Offset(0), Offset(3)]
-    );
-    let second = &cluster.groups[&SECOND];
-    assert_eq!(second.first_appended(SHARD, second.sealed_extents(SHARD)[0].last_time_ms), Offset(0));
-}
-
-#[test]
 fn a_shard_moves_twice_a_day_for_a_year() {
     const MOVES: u64 = 2 * 365;
     let mut cluster = with_records(0);

@@ -32,7 +32,7 @@ impl ShardStats {
             let trimmed = extent.shard.trimmed;
             for offset in self.positions.offsets(shard).into_iter().filter(|offset| *offset > trimmed).chain([trimmed])
             {
-                wanted.extend(reader.distant_holder(&extent, Position::Offset(offset)));
+                wanted.extend(reader.distant_lookup(&extent, Position::Offset(offset)));
             }
         }
         let times =

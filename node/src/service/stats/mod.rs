@@ -235,11 +235,8 @@ impl ShardStats {
     fn first_since(&self, group: GroupId, shard: ShardId, ms: u64) -> Option<Offset> {
         let reader = self.readers.reader(group).ok()?;
         let extent = reader.extent(shard).ok()?;
-        if let Some(nth) = extent.sealed.iter().position(|sealed| sealed.last_time_ms >= ms) {
-            return Some(extent.sealed[..nth].last().map_or(extent.shard.trimmed, |before| before.end));
-        }
-        if reader.distant_holder(&extent, Position::Time(ms)).is_some() {
-            return Some(extent.sealed.last().map_or(extent.shard.trimmed, |sealed| sealed.end));
+        if reader.distant_lookup(&extent, Position::Time(ms)).is_some() {
+            return Some(extent.offsets_at(Position::Time(ms)).start);
         }
         let found = self.index.seek_time(group, shard, ms).ok()?;
         Some(found.map_or(extent.shard.next, |entry| entry.first))
