@@ -244,7 +244,7 @@ marks! {
     ObjectPrepared "tier.prepared" Reachable "an upload has its id";
     ObjectUploaded "tier.uploaded" Reachable "an object was read back, and is not committed yet";
     ObjectCommitted "tier.committed" Reachable "an object is committed";
-    ObjectVouched "tier.vouched" Reachable "a follower has the same records as an object";
+    ObjectVouched "tier.vouched" Reachable "enough replicas have the same records as an object";
     ObjectEvicted "tier.evicted" Reachable "an object's records may leave the log";
     LossSkipped "tier.loss_skipped" Reachable "a read begins after records whose loss is accepted";
     ObjectReverted "tier.reverted" Reachable "an object is lost while its records are still in the log";

@@ -126,7 +126,7 @@ impl TierLeader {
     ) -> Result<(), Failure> {
         let contents = contents?;
         if !planted(Bug::EvictedUnverified) {
-            self.find_witness(stream, object, &contents).await?;
+            self.find_witnesses(stream, object, &contents).await?;
         }
         self.propose(TierCommand::Evict { stream, object: object.id, ends: contents.ends }).await.map(drop)
     }

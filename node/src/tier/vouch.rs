@@ -1,7 +1,8 @@
-//! A second replica vouches for an object before the local copies of its records go.
+//! Two replicas vouch for an object before the local copies of its records go.
 //!
-//! The *witness* digests what the eviction would remove from its own log, and downloads nothing. The leader compares that with the
-//! digest of the downloaded object. Before feature level 15, and in a group of one replica, the leader is its own witness.
+//! A *witness* digests what the eviction would remove from its own log, and downloads nothing. The leader compares that with the
+//! digest of the downloaded object. One follower would not be enough: as an earlier leader, it may have built the object.
+//! Before feature level 15, and in a group of one replica, the leader is the only witness.
 
 use std::time::Duration;
 
@@ -40,8 +41,8 @@ struct Response {
 }
 
 impl TierLeader {
-    /// Succeeds if a witness has exactly the object's records. The object counts as lost if it differs from the leader's log too.
-    pub(super) async fn find_witness(
+    /// Succeeds if enough witnesses have exactly the object's records. If not, it counts as lost if it differs from the leader's log.
+    pub(super) async fn find_witnesses(
         &self,
         stream: StreamId,
         object: &Object,
@@ -52,29 +53,35 @@ impl TierLeader {
         let replica = self.group.replica();
         let needs_follower = self.group.state(Group::level) >= Level::PROOFS && replica.voters().len() > 1;
         let followers = if needs_follower { replica.successors() } else { Vec::new() };
+        let mut missing = if needs_follower { 2 } else { 1 };
+        let mut differs_from_own = false;
         let mut refusals = Vec::new();
-        for node in followers {
-            match self.ask_witness(node, object, &request).await {
-                Ok(response) => {
-                    if self.agrees(object, contents, response).await? {
-                        reachable!(Mark::ObjectVouched);
-                        return Ok(());
-                    }
+        let me = self.catalog.links().directory().me().node;
+        for node in [me].into_iter().chain(followers) {
+            let response = if node == me {
+                digest_log(&self.group, &request).await
+            } else {
+                self.ask_witness(node, object, &request).await
+            };
+            match response {
+                Ok(response) if self.agrees(object, contents, &response).await? => missing -= 1,
+                Ok(_) => {
+                    differs_from_own |= node == me;
                     refusals.push(format!("node {node} has other records"));
                 }
                 Err(error) => refusals.push(format!("node {node}: {error}")),
             }
+            if missing == 0 {
+                reachable!(Mark::ObjectVouched);
+                return Ok(());
+            }
         }
-        let own = digest_log(&self.group, &request).await?;
-        if !self.agrees(object, contents, own).await? {
+        if differs_from_own {
             return Err(self.folder.found_corrupt(object, "its records differ from the log's").into());
         }
-        if needs_follower {
-            let key = self.folder.key(object.id);
-            let why = refusals.join("; ");
-            return Err(format!("no other replica vouches for object {key} ({why}): run `braid cluster verify`").into());
-        }
-        Ok(())
+        let key = self.folder.key(object.id);
+        let why = refusals.join("; ");
+        Err(format!("too few replicas vouch for object {key} ({why}): run `braid cluster verify`").into())
     }
 
     async fn ask_witness(&self, node: NodeId, object: &Object, request: &Request) -> Result<Response, Failure> {
@@ -84,12 +91,12 @@ impl TierLeader {
         Ok(postcard::from_bytes(&reply)?)
     }
 
-    async fn agrees(&self, object: &Object, whole: &Contents, response: Response) -> Result<bool, Failure> {
+    async fn agrees(&self, object: &Object, whole: &Contents, response: &Response) -> Result<bool, Failure> {
         if whole.digest == response.digest {
             return Ok(true);
         }
         let _permit = self.tiering.transfers.acquire().await;
-        let untrimmed = self.folder.contents(object, response.starts).await?;
+        let untrimmed = self.folder.contents(object, response.starts.clone()).await?;
         Ok(untrimmed.digest == response.digest)
     }
 }

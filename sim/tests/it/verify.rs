@@ -256,6 +256,26 @@ fn a_leader_uploads_no_zeroes() {
 }
 
 #[test]
+fn a_former_leader_is_not_the_only_witness_of_its_own_object() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        stage.erase(&[1], 2..4, 100).await;
+        // A new index has the checksums of the wrong records.
+        stage.world.crash(1, Crash::PowerLost, Survive::Nothing);
+        stage.world.machines()[&1].index.lose();
+        stage.restart().await;
+        stage.lead(1).await;
+        stage.evict_now().await;
+        while !stage.client.storage().await.unwrap().group_errors.values().any(|why| why.contains("too few replicas")) {
+            time::sleep(SECOND).await;
+        }
+        stage.lead(2).await;
+        stage.evicted().await;
+        stage.assert_reads(Position::TrimHorizon, 0..20).await;
+    });
+}
+
+#[test]
 fn records_stay_local_until_a_second_replica_vouches_for_their_object() {
     play(manual, async |stage| {
         stage.prepare().await;
@@ -265,7 +285,7 @@ fn records_stay_local_until_a_second_replica_vouches_for_their_object() {
         time::sleep(30 * SECOND).await;
         assert_eq!(stage.client.stream_storage("s").await.unwrap().local_bytes, before);
         let errors = stage.client.storage().await.unwrap().group_errors;
-        assert!(errors[&GROUP].contains("no other replica vouches"), "{errors:?}");
+        assert!(errors[&GROUP].contains("too few replicas vouch"), "{errors:?}");
         stage.verify().await;
         stage.evicted().await;
         stage.assert_reads(Position::TrimHorizon, 0..20).await;
