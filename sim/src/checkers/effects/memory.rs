@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 
 use braid_stream::command::{SetSettings, Trim};
 use braid_stream::consumer_group::{Change, ConsumerGroupCommand, Join};
-use braid_stream::extent::ExtentCommand;
+use braid_stream::extent::{ExtentCommand, OpenExtents};
 use braid_stream::limits::{GROUP_FORMER_MEMBERS_KEPT, PRODUCER_MS};
-use braid_stream::{Applied, ConsumerName, Group, GroupCommand, Level, MemberName, StreamId};
+use braid_stream::producer::pieces::{StageProducers, Successor};
+use braid_stream::producer::{Epoch, Inherited};
+use braid_stream::{Applied, ConsumerName, Group, GroupCommand, Level, MemberName, ProducerName, Shard, StreamId};
 
 use crate::checkers::transitions::GroupStep;
 
@@ -26,6 +28,9 @@ pub fn check(step: &GroupStep<'_>) -> Result<(), String> {
         }
         GroupCommand::Extents(ExtentCommand::Seal(seal)) if step.after.level() >= Level::PROOFS => {
             check_long_retention(step, seal.stream)
+        }
+        GroupCommand::Extents(ExtentCommand::Open(open)) if step.after.level() >= Level::PROOFS => {
+            check_pieces(step, open)
         }
         GroupCommand::ConsumerGroup(ConsumerGroupCommand { stream, name, change }) => {
             let members = Members { group: step.after, stream: *stream, name };
@@ -62,6 +67,35 @@ fn check_long_retention(step: &GroupStep<'_>, stream: StreamId) -> Result<(), St
     group.apply_next(step.command);
     if aged(&group, 2 * PRODUCER_MS).producer_entries(stream) < group.producer_entries(stream) {
         return Err(format!("with a retention of a week, stream {stream} would forget producers after two days"));
+    }
+    Ok(())
+}
+
+/// A producer may be opened again between two pieces of a hand-over, and pieces may arrive in any order. The newest counts.
+fn check_pieces(step: &GroupStep<'_>, open: &OpenExtents) -> Result<(), String> {
+    let has_arrived = |shard: &&Shard| step.before.shard(shard.id).is_none() && step.after.shard(shard.id).is_some();
+    let Some(shard) = open.hand_over.shards.iter().map(|moved| &moved.shard).find(has_arrived) else { return Ok(()) };
+    let producer = ProducerName::parse("stranger").expect("a valid name");
+    let now_ms = step.after.last_time_ms();
+    let stage = |last_ms: u64| {
+        GroupCommand::Extents(ExtentCommand::StageProducers(StageProducers {
+            successor: Successor { shard: shard.id, created_s: shard.created_s },
+            revision: Some(open.settings.revision),
+            producers: vec![Inherited {
+                producer: producer.clone(),
+                epoch: Epoch(last_ms),
+                last_ms,
+                areas: Vec::new(),
+            }],
+        }))
+    };
+    let mut group = step.before.clone();
+    for last_ms in [0, now_ms, 1] {
+        group.apply_next(&stage(last_ms));
+    }
+    group.apply_next(step.command);
+    if aged(&group, PRODUCER_MS - 1).producer_epoch(shard.id.stream, &producer) != Some(Epoch(now_ms)) {
+        return Err(format!("shard {} would arrive without the newest of a producer's pieces", shard.id));
     }
     Ok(())
 }

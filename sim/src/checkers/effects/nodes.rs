@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use braid_stream::catalog::{Standing, TopologyChange};
 use braid_stream::catalog_command::{NameVoters, ReplaceNode, SetRebalancing, SetStanding};
-use braid_stream::moves::Move;
+use braid_stream::moves::{Move, Rooms};
 use braid_stream::{Catalog, CatalogCommand, GroupId, NodeId, Zone};
 
 use crate::checkers::transitions::CatalogStep;
@@ -33,6 +33,9 @@ pub fn check(step: &CatalogStep<'_>) -> Result<(), String> {
             }
             if !has_effect(catalog, &command, &copy) {
                 return Err(format!("{command:?} would not have its effect, or would have another one too"));
+            }
+            if has_endless_rebalance(&copy) {
+                return Err(format!("after {command:?}, the nodes would be even, but the rebalance would not end"));
             }
             copy = catalog.clone();
         }
@@ -70,6 +73,12 @@ fn check_next_move(catalog: &Catalog) -> Result<(), String> {
     let is_possible =
         takes_replicas(catalog, next.to) && catalog.clone().apply(&CatalogCommand::BeginMove(next)).is_ok();
     if is_wanted && is_possible { Ok(()) } else { Err(format!("the next move, of {next}, is unwanted or impossible")) }
+}
+
+fn has_endless_rebalance(catalog: &Catalog) -> bool {
+    let is_done = catalog.is_rebalancing() && catalog.moving().is_none() && imbalance(catalog) <= 1;
+    let next_step = || catalog.move_step(GroupId::CATALOG, &catalog.voters().iter().copied().collect(), &Rooms::new());
+    is_done && next_step() != Some(CatalogCommand::SetRebalancing(SetRebalancing { on: false }))
 }
 
 fn have_same_replicas(left: &Catalog, right: &Catalog) -> bool {

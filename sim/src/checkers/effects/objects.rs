@@ -111,23 +111,39 @@ fn wrong_losses(stream: StreamId, newest: ObjectId) -> impl Iterator<Item = Tier
         .into_iter()
 }
 
-/// The acceptance of a loss deletes nothing, and can be taken back.
+/// The acceptance of a loss deletes nothing, reaches backups, and can be taken back. It lasts as long as its object.
 fn check_loss(group: &Group, stream: StreamId, object: ObjectId) -> Result<(), String> {
-    let mut copy = group.clone();
-    copy.apply_next(&GroupCommand::Tier(set_losses(stream, object..=object, [object])));
-    let is_accepted = copy.tier().losses(stream).kind_of(object) == Some(LossKind::Whole);
-    copy.apply_next(&GroupCommand::Tier(set_losses(stream, object..=object, [])));
-    if !is_accepted || copy.tier() != group.tier() {
-        return Err(format!("the loss of object {} of stream {stream} can't be accepted and withdrawn", object.0));
-    }
-    Ok(())
+    let is_accepted = |group: &Group| group.tier().losses(stream).kind_of(object) == Some(LossKind::Whole);
+    let accepted = changed(group, set_losses(stream, object..=object, [object]));
+    let withdrawn = changed(&accepted, set_losses(stream, object..=object, []));
+    let what = if !is_accepted(&accepted) || withdrawn.tier() != group.tier() {
+        "can't be accepted and withdrawn"
+    } else if Tier::decode(&accepted.tier().encode()).as_ref() != Ok(accepted.tier()) {
+        "would be missing from a backup"
+    } else if !is_accepted(&without(&accepted, ObjectId(object.0 - 1))) {
+        "would be forgotten with another object"
+    } else if without(&accepted, object).tier() != without(group, object).tier() {
+        "would outlast it"
+    } else {
+        return Ok(());
+    };
+    Err(format!("the loss of object {} of stream {stream} {what}", object.0))
+}
+
+fn changed(group: &Group, command: TierCommand) -> Group {
+    let mut changed = group.clone();
+    changed.apply_next(&GroupCommand::Tier(command));
+    changed
+}
+
+fn without(group: &Group, object: ObjectId) -> Group {
+    changed(group, TierCommand::Discard(BTreeSet::from([object])))
 }
 
 /// A revert gives up exactly the local objects, and their records are due for an upload again.
 fn check_revert(group: &Group, stream: StreamId) -> Result<(), String> {
     let before = group.tier().stream(stream);
-    let mut reverted = group.clone();
-    reverted.apply_next(&GroupCommand::Tier(TierCommand::Revert(stream)));
+    let reverted = changed(group, TierCommand::Revert(stream));
     let after = reverted.tier().stream(stream);
 
     let are_garbage = before.local_objects().iter().all(|object| reverted.tier().garbage.contains(&object.id));
@@ -140,9 +156,7 @@ fn check_revert(group: &Group, stream: StreamId) -> Result<(), String> {
 
 /// A salvage gives up the lost object, and no other.
 fn check_discard(group: &Group, stream: StreamId, lost: ObjectId) -> Result<(), String> {
-    let mut salvaged = group.clone();
-    salvaged.apply_next(&GroupCommand::Tier(TierCommand::Discard(BTreeSet::from([lost]))));
-    if !salvaged.tier().objects().eq(group.tier().objects().filter(|object| object.id != lost)) {
+    if !without(group, lost).tier().objects().eq(group.tier().objects().filter(|object| object.id != lost)) {
         return Err(format!("a salvage would not give up exactly object {} of stream {stream}", lost.0));
     }
     Ok(())
@@ -154,7 +168,7 @@ fn one_further(watermarks: &Watermarks, shard: &Shard) -> Watermarks {
 }
 
 fn with(watermarks: &Watermarks, shard: &Shard, offset: Offset) -> Watermarks {
-    let mut changed = watermarks.clone();
-    changed.0.insert(shard.id.index, offset);
-    changed
+    let mut edited = watermarks.clone();
+    edited.0.insert(shard.id.index, offset);
+    edited
 }
