@@ -19,6 +19,8 @@ pub enum Limit {
     RewriteBytes,
     /// The objects that a sweep checks in one step.
     SweepIds,
+    /// The bytes of an object that one request fetches.
+    ObjectPartBytes,
     /// The consumer groups that fill a Raft group.
     ConsumerGroups,
     /// The sealed extents with which a shard can't move, below feature level 16.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use braid_env::bucket::{self, Bucket, Directory, IfExists};
 use braid_env::{disk, random, task, time};
-use braid_probe::{Bug, planted};
+use braid_probe::{Bug, Limit, limit, planted};
 use braid_stream::tier::loss::{LossKind, Losses};
 use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId, Watermarks};
@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_PER_S_MIN: u64 = 256 << 10;
 
 /// An object store limits the rate of each connection, so a longer range is fetched in parts of this size, several at once.
-const PART_BYTES: u64 = 8 << 20;
+const PART_BYTES: usize = 8 << 20;
 const PARTS_AT_ONCE: usize = 8;
 
 /// For so long, operators are told of a read that met a lost object.
@@ -300,7 +300,8 @@ impl Folder {
         if self.accepted_as(object) == Some(LossKind::Whole) {
             return Err(ObjectError::missing(key, object));
         }
-        let decoded = match self.get_in_parts(object.id, range, PART_BYTES).await? {
+        let part_bytes = limit(Limit::ObjectPartBytes, PART_BYTES) as u64;
+        let decoded = match self.get_in_parts(object.id, range, part_bytes).await? {
             Ok(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
             Err(absence) => Err(ObjectError::absent(key, object, absence)),
         };

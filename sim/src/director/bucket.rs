@@ -36,20 +36,26 @@ pub async fn trouble_bucket(bucket: SimBucket, seed: u64, duration: Duration) {
     bucket.complete_delayed();
 }
 
-/// Deletes an object, or flips one of its bits. Returns its key, and what it held.
-pub fn spoil_object(bucket: &SimBucket, seed: u64) -> Option<(String, Bytes)> {
-    let mut rng = Rng::of(seed, "spoiled object");
+/// The keys of up to `count` objects and manifests that lie close together in one folder.
+pub fn choose_objects(bucket: &SimBucket, count: usize, rng: &mut Rng) -> Vec<String> {
     // Few objects are manifests, and their loss takes paths of its own.
-    let manifest = if rng.chance(300) { any_manifest(bucket, &mut rng) } else { None };
-    let (key, content) = manifest.or_else(|| any_object(bucket, &mut rng))?;
+    let manifest = if rng.chance(400) { any_manifest(bucket, rng) } else { None };
+    let Some((first, _)) = manifest.or_else(|| any_object(bucket, rng)) else { return Vec::new() };
+    let keys = bucket.objects().into_keys().filter(|key| *key >= first && folder_of(key) == folder_of(&first));
+    keys.filter(|key| *key == first || rng.chance(700)).take(count).collect()
+}
+
+/// Deletes an object, or flips one of its bits. Returns what it held.
+pub fn spoil_object(bucket: &SimBucket, key: &str, rng: &mut Rng) -> Bytes {
+    let content = bucket.objects()[key].clone();
     if content.is_empty() || rng.chance(500) {
-        bucket.set(&key, None);
+        bucket.set(key, None);
     } else {
         let mut spoiled = content.to_vec();
         spoiled[rng.below(content.len() as u64) as usize] ^= 1;
-        bucket.set(&key, Some(spoiled.into()));
+        bucket.set(key, Some(spoiled.into()));
     }
-    Some((key, content))
+    content
 }
 
 /// Adds an object that no state lists, as an upload does that completes after it was given up. Returns its key.

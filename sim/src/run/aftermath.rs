@@ -12,7 +12,7 @@ use braid_stream::{GroupId, NodeId};
 use super::{LIVENESS, Run};
 use crate::checkers::Violation;
 use crate::checkers::cleanup::Chores;
-use crate::director::bucket::spoil_object;
+use crate::director::bucket::{choose_objects, spoil_object};
 use crate::inspect;
 use crate::plan::{Ending, Feature};
 use crate::rng::Rng;
@@ -98,12 +98,14 @@ impl Run {
         require_none(inspect::uploaded(&self.world, &self.director.alive(), backlog_bytes).await)?;
         // A replica that moves would leave the short disk, and would build a true index.
         let has_fixed_replicas = self.plan.topology.nodes() == 3;
-        if has_fixed_replicas && rng.chance(350) {
+        if has_fixed_replicas && rng.chance(500) {
             self.try_witnesses().await?;
             self.do_chore(Chore::EndLocalRetention).await;
             return Ok(());
         }
-        spoil_object(&self.world.bucket, rng.u64());
+        for key in choose_objects(&self.world.bucket, 1, rng) {
+            spoil_object(&self.world.bucket, &key, rng);
+        }
         // A leader trusts what it has read for a sixth of this time.
         time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms)).await;
         if has_fixed_replicas && rng.chance(500) {

@@ -14,10 +14,10 @@ use super::aftermath::{Checked, require, require_none};
 use super::{LIVENESS, Run};
 use crate::checkers::bucket;
 use crate::checkers::cleanup::Chores;
-use crate::director::bucket::{add_orphan, add_strangers, spoil_object};
+use crate::director::bucket::{add_orphan, add_strangers, choose_objects, spoil_object};
 use crate::inspect;
 use crate::rng::Rng;
-use crate::workload::{self, Chore, Found};
+use crate::workload::{self, Chore, Found, Loss};
 
 /// A sweep follows the last one after 60 periods of the trim, and its steps take some more.
 const SWEEP_PERIODS: u64 = 200;
@@ -34,6 +34,9 @@ impl Run {
         }
         self.director.shift_arrival_times();
         self.do_chore(Chore::EndLocalRetention).await;
+        self.await_two_rounds().await;
+        // The former leader agrees with the objects that it has built.
+        self.do_chore(Chore::ChangeLeaders).await;
         self.await_two_rounds().await;
         let evictions = inspect::evictions(&self.world, &alive);
         require(evictions.is_empty(), bucket::NAME, format!("no replica could vouch for the evictions {evictions:?}"))?;
@@ -77,54 +80,62 @@ impl Run {
     }
 
     /// The object store loses the only copy of some records. It may get it back, or the loss stays until the records expire.
-    pub(super) async fn lose_object(&self, rng: &mut Rng) -> Checked {
-        let Some(expected) = self.read_all().await else { return Ok(()) };
-        let Some((key, content)) = spoil_object(&self.world.bucket, rng.u64()) else { return Ok(()) };
-        let object = inspect::find_object(&self.world, &self.director.alive(), &key);
+    pub(super) async fn lose_objects(&self, rng: &mut Rng) -> Checked {
+        let store = &self.world.bucket;
+        let Some(before) = self.read_all().await else { return Ok(()) };
+        let keys = choose_objects(store, rng.within(1..=3) as usize, rng);
+        let alive = self.director.alive();
+        let objects = Vec::from_iter(keys.iter().filter_map(|key| inspect::find_object(&self.world, &alive, key)));
+        let contents = Vec::from_iter(keys.iter().map(|key| spoil_object(store, key, rng)));
+        let loss = Loss { keys, objects, seed: rng.u64() };
         self.cycle_power().await?;
-        let is_missing = !self.world.bucket.objects().contains_key(&key);
         // A node tries an object by the time of its last record, which an object before it may have too.
-        let has_own_time = object.is_some_and(|object| object.first_ms < object.last_ms);
-        if has_own_time && is_missing && rng.chance(500) {
-            require_none(Vec::from_iter(self.await_finding(&key, self.sweep_bound()).await))?;
+        if let ([key], [object]) = (&loss.keys[..], &loss.objects[..])
+            && object.first_ms < object.last_ms
+            && !store.objects().contains_key(key)
+        {
+            require_none(Vec::from_iter(self.await_finding(key, self.sweep_bound()).await))?;
         }
-        let loss = workload::Loss { key: key.clone(), object, seed: rng.u64() };
-        let before = expected.clone();
-        let read = |recorder, answering| async move {
-            workload::read_despite_loss(&recorder, &answering, LIVENESS, &loss, &expected).await
-        };
-        self.as_client(read).await;
-        let accepted = object.filter(|_| self.level() >= Level::OPERATIONS && rng.chance(850));
-        if let Some(object) = accepted {
-            self.accept_loss(object, &before, rng.u64()).await?;
+        self.read_despite_loss(loss.clone(), before.clone()).await;
+        let accepts = !loss.objects.is_empty() && self.level() >= Level::OPERATIONS && rng.chance(850);
+        if accepts {
+            self.accept_loss(&loss, &before).await?;
         }
-        if rng.chance(400) {
+        if rng.chance(300) {
             return Ok(());
         }
         // A new leader sweeps after five periods of the trim, and must keep what a lost manifest lists.
-        if object.is_some_and(|object| object.is_manifest()) {
+        if loss.objects.iter().any(Object::is_manifest) {
             time::sleep(Duration::from_millis(5 * self.plan.topology.trim_every_ms)).await;
             self.await_two_rounds().await;
         }
-        self.world.bucket.set(&key, Some(content));
-        if accepted.is_some() {
+        loss.keys.iter().zip(contents).for_each(|(key, content)| store.set(key, Some(content)));
+        if accepts {
             self.do_chore(Chore::WithdrawLosses).await;
             let is_whole = self.read_all().await.is_none_or(|after| after == before);
-            require(is_whole, bucket::NAME, format!("records are missing although {key} is back"))?;
+            require(is_whole, bucket::NAME, format!("records are missing although {:?} are back", loss.keys))?;
         }
         require_none(inspect::bucket(&self.world, &self.director.alive()).await)
     }
 
-    /// After a restart, readers get all records that arrived outside the object's time, and no others than `before`.
-    async fn accept_loss(&self, object: Object, before: &[Found], seed: u64) -> Checked {
+    async fn read_despite_loss(&self, loss: Loss, expected: Vec<Found>) {
+        let read = |recorder, answering| async move {
+            workload::read_despite_loss(&recorder, &answering, LIVENESS, &loss, &expected).await
+        };
+        self.as_client(read).await;
+    }
+
+    /// After a restart, readers get all records that arrived outside the objects' times, and no others than `before`.
+    async fn accept_loss(&self, loss: &Loss, before: &[Found]) -> Checked {
         self.do_chore(Chore::AcceptLosses).await;
         self.do_chore(Chore::NoticeRecovery).await;
         self.cycle_power().await?;
         let Some(after) = self.read_all().await else { return Ok(()) };
-        let is_kept = |found: &&Found| !found.may_be_in(&object) || after.contains(found);
+        let is_kept = |found: &&Found| !found.may_be_in(&loss.objects) || after.contains(found);
         let is_right = before.iter().filter(is_kept).eq(&after);
-        require(is_right, bucket::NAME, format!("the accepted loss of object {} has hit other records", object.id.0))?;
+        require(is_right, bucket::NAME, format!("the accepted loss of {:?} has hit other records", loss.keys))?;
         let before = before.to_vec();
+        let seed = loss.seed;
         let read = |recorder, answering| async move {
             workload::read_across_gaps(&recorder, &answering, LIVENESS, seed, &before, &after).await
         };
@@ -171,22 +182,34 @@ impl Run {
         require_none(inspect::tiered(&self.world, &alive).await)
     }
 
-    /// One or two replicas have zeroes instead of records, or one has flipped bits. Then tiering begins, and must upload neither.
+    /// One or two replicas have zeroes instead of records, or one has flipped bits, or wrong records that match all of its
+    /// checksums. Then tiering begins, and must evict no object with any of these.
     pub(super) async fn tier_erased_records(&self, rng: &mut Rng) -> Checked {
         let alive = self.director.alive();
         let Some(before) = self.read_all().await else { return Ok(()) };
         let groups = inspect::data_groups(&self.world, &alive);
+        let victim = *rng.pick(&alive).expect("some nodes are alive");
+        let garbles = self.level() >= Level::PROOFS && rng.chance(400);
+        self.heard.excuse(Mark::ReplicasAgree);
         for &group in &groups {
-            if rng.chance(500) {
+            if garbles {
+                self.director.garble(victim, group).await;
+            } else if rng.chance(500) {
                 self.erase(group, 0..usize::MAX, rng).await;
             } else {
-                self.heard.excuse(Mark::ReplicasAgree);
-                self.director.corrupt_segments(*rng.pick(&alive).expect("some nodes are alive"), group);
+                self.director.corrupt_segments(victim, group);
             }
+        }
+        if garbles {
+            self.rebuild_indexes().await?;
         }
         self.restart_with_object_store().await?;
         require_none(inspect::tiered(&self.world, &alive).await)?;
         self.await_two_rounds().await;
+        if garbles {
+            self.do_chore(Chore::ChangeLeaders).await;
+            self.await_two_rounds().await;
+        }
         // If both followers have zeroes, the evictions wait for this.
         for group in groups {
             self.do_chore(Chore::Verify(group)).await;

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use braid_client::StreamSettings;
 use braid_env::time;
 use braid_stream::Level;
 
@@ -32,7 +33,7 @@ impl Run {
         if self.plan.topology.tiered || rng.chance(500) {
             self.expire_older_records(&mut rng).await?;
             self.try_quiet(&mut rng).await?;
-            self.try_safeguard(&mut rng).await?;
+            self.try_safeguards(&mut rng).await?;
         }
         if let Some(stream) = self.first_stream() {
             self.do_chore(Chore::Protect(stream.into())).await;
@@ -56,28 +57,36 @@ impl Run {
         require_none(inspect::quiet(&self.world, &self.director.alive(), self.two_rounds()).await)
     }
 
-    /// Runs at most one of the trials that spoil something. No record may expire before it has compared its reads.
-    async fn try_safeguard(&self, rng: &mut Rng) -> Checked {
+    /// Runs trials that spoil something. No record may expire before they have compared their reads.
+    async fn try_safeguards(&self, rng: &mut Rng) -> Checked {
         let Some(stream) = self.first_stream() else { return Ok(()) };
-        if let Some(cluster) = inspect::claimant(&self.world, &self.director.alive()) {
-            match rng.below(12) {
-                0 | 1 => return self.start_as_copy(cluster, stream, rng).await,
-                2 => return self.purge_former_cluster(cluster).await,
-                3 => return self.turn_tiering_off(cluster, stream).await,
-                _ => {}
-            }
+        if self.plan.topology.tiered {
+            return self.try_tiered_safeguards(stream, rng).await;
         }
         let may_begin_tiering = self.has_all_founders() && self.level() >= Level::TIERS;
-        match (self.plan.topology.tiered, rng.below(10)) {
-            (_, 0 | 1) => self.try_incomplete_indexes(stream).await,
-            (true, 2 | 3) => self.unmount_bucket(stream).await,
-            (true, 4..=8) => {
-                self.count_objects().await;
-                self.lose_object(rng).await
-            }
-            (false, 2..=4) if may_begin_tiering => self.tier_erased_records(rng).await,
-            (false, 5 | 6) if may_begin_tiering => self.roll_out_tiering(rng).await,
+        match rng.below(10) {
+            0 | 1 => self.try_incomplete_indexes(stream).await,
+            2..=5 if may_begin_tiering => self.tier_erased_records(rng).await,
+            6 | 7 if may_begin_tiering => self.roll_out_tiering(rng).await,
             _ => Ok(()),
+        }
+    }
+
+    /// The first trial leaves all records, and the second may not.
+    async fn try_tiered_safeguards(&self, stream: &str, rng: &mut Rng) -> Checked {
+        let claimant = inspect::claimant(&self.world, &self.director.alive());
+        self.count_objects().await;
+        match (rng.below(8), claimant) {
+            (0, _) => self.try_incomplete_indexes(stream).await?,
+            (1 | 2, _) => self.unmount_bucket(stream).await?,
+            (3, Some(cluster)) => self.purge_former_cluster(cluster).await?,
+            _ => {}
+        }
+        self.await_removals().await?;
+        match (rng.below(5), claimant) {
+            (0, Some(cluster)) => self.start_as_copy(cluster, stream, rng).await,
+            (1, Some(cluster)) => self.turn_tiering_off(cluster, stream).await,
+            _ => self.lose_objects(rng).await,
         }
     }
 
@@ -101,7 +110,7 @@ impl Run {
 
     /// Most records of some full segments end, after a round of compaction has found nothing to free there.
     async fn try_compaction(&self, rng: &mut Rng) -> Checked {
-        self.do_chore(Chore::Interleave).await;
+        self.do_chore(Chore::Interleave(StreamSettings::default())).await;
         time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms).max(self.shortest_retention())).await;
         self.do_chore(Chore::EndLargerStream(rng.chance(500).then(|| self.shortest_retention()))).await;
         self.await_jobs(&Chores::default()).await?;
@@ -120,6 +129,7 @@ impl Run {
             self.try_longest_chain(stream, most).await?;
         } else if has(Feature::ShardMoves) {
             self.do_chore(Chore::MoveShard(stream.into())).await;
+            self.try_two_groups().await;
         }
         if has(Feature::Migrations) {
             self.do_chore(Chore::Migrate).await;
@@ -140,6 +150,16 @@ impl Run {
         }
         let heals = self.plan.topology.replace_after_ms.is_some();
         require_none(inspect::operations(&self.world, &self.director.alive(), heals).await)
+    }
+
+    async fn try_two_groups(&self) {
+        let mut rng = Rng::of(self.plan.seed, "two groups");
+        if self.plan.workload.crowds.is_empty() && self.level() >= Level::PROOFS && rng.chance(400) {
+            self.do_chore(Chore::FenceForgottenRun).await;
+        }
+        if rng.chance(250) {
+            self.do_chore(Chore::MoveWithTokens).await;
+        }
     }
 
     /// The shrunken limit of sealed extents that holds at the cluster's feature level.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use braid_client::StreamSettings;
 use braid_env::time;
 use braid_node::config::ObjectStoreConfig;
 use braid_node::tier::purge::{self, Activity};
@@ -83,8 +84,8 @@ impl Run {
     pub(super) async fn turn_tiering_off(&self, cluster: ClusterId, stream: &str) -> Checked {
         let alive = self.director.alive();
         let store = &self.world.bucket;
-        // In a world that evicts late, these streams get objects whose records are still in the logs.
-        self.do_chore(Chore::Interleave).await;
+        // These streams get objects whose records are still in the logs.
+        self.do_chore(Chore::Interleave(StreamSettings::default().local_retention(Duration::from_secs(600)))).await;
         self.await_two_rounds().await;
         let Some(before) = self.read_all().await else { return Ok(()) };
         self.do_chore(Chore::DisableTiering).await;
@@ -97,6 +98,9 @@ impl Run {
         self.await_two_rounds().await;
         let added = Vec::from_iter(store.objects().into_keys().filter(|key| !stored.contains_key(key)));
         require(added.is_empty(), bucket::NAME, format!("{added:?} are uploaded, although tiering is off"))?;
+        let has_objects = store.objects().keys().any(|key| bucket::is_in_a_group(key));
+        let has_ended_early = has_objects && !inspect::is_tiered(&self.world, &alive);
+        require(!has_ended_early, bucket::NAME, "tiering has ended while readers need objects".to_owned())?;
         self.do_chore(Chore::NoticeRecovery).await;
         let Some(after) = self.read_all().await else { return Ok(()) };
         let is_whole = before.iter().all(|found| after.contains(found));

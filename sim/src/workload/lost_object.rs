@@ -1,4 +1,4 @@
-//! Reads all streams before and after the object store has lost an object. A reader must get all records, or an error that names the object.
+//! Reads all streams before and after the object store has lost objects. A reader must get all records, or an error that names one.
 //!
 //! The history has none of these reads: its checkers allow no error that says that records are lost.
 
@@ -28,18 +28,26 @@ pub struct Found {
 }
 
 impl Found {
-    /// Whether it arrived within the object's time.
-    pub fn may_be_in(&self, object: &Object) -> bool {
-        (from_unix_ms(object.first_ms)..=from_unix_ms(object.last_ms)).contains(&self.record.arrival)
+    /// Whether it arrived within the time of one of these objects.
+    pub fn may_be_in(&self, objects: &[Object]) -> bool {
+        let times = |object: &Object| from_unix_ms(object.first_ms)..=from_unix_ms(object.last_ms);
+        objects.iter().any(|object| times(object).contains(&self.record.arrival))
     }
 }
 
-/// An object or manifest that the object store has lost.
+/// The objects and manifests that the object store has lost.
+#[derive(Clone)]
 pub struct Loss {
-    pub key: String,
-    /// `None` if no reader needs it.
-    pub object: Option<Object>,
+    pub keys: Vec<String>,
+    /// Those that readers need.
+    pub objects: Vec<Object>,
     pub seed: u64,
+}
+
+impl Loss {
+    fn is_named_in(&self, message: &str) -> bool {
+        self.keys.iter().any(|key| message.contains(key))
+    }
 }
 
 /// All readable records, sorted. `None` if they can't be read within `bound`, which it records.
@@ -58,15 +66,14 @@ pub async fn read_despite_loss(
 ) {
     let read = |client| async move {
         read_beside(&client, loss, expected).await?;
-        check_read(&client, &loss.key, expected).await
+        check_read(&client, loss, expected).await
     };
-    retry_until_done(recorder, answering, &format!("a read without object {}", loss.key), bound, read).await;
+    retry_until_done(recorder, answering, &format!("a read without the objects {:?}", loss.keys), bound, read).await;
 }
 
-/// Records that arrived before or after those of the lost object are still found by their numbers.
+/// Records that arrived before or after those of the lost objects are still found by their numbers.
 async fn read_beside(client: &Client, loss: &Loss, expected: &[Found]) -> Result<(), Failure> {
-    let Some(object) = loss.object else { return Ok(()) };
-    let others = Vec::from_iter(expected.iter().filter(|found| !found.may_be_in(&object)));
+    let others = Vec::from_iter(expected.iter().filter(|found| !found.may_be_in(&loss.objects)));
     let mut dice = Dice::of(loss.seed);
     for _ in 0..SEEKS.min(others.len()) {
         let Found { stream, shard, record } = dice.one_of(&others);
@@ -136,12 +143,12 @@ async fn check_read_since(client: &Client, start: &Found, before: &[Found], afte
     Ok(())
 }
 
-async fn check_read(client: &Client, key: &str, expected: &[Found]) -> Result<(), Failure> {
+async fn check_read(client: &Client, loss: &Loss, expected: &[Found]) -> Result<(), Failure> {
     match read_streams(client).await {
         Ok(found) if found == expected => Ok(()),
         Ok(found) => Err(format!("{} records differ from the earlier {}", found.len(), expected.len()).into()),
-        Err(error) if error.to_string().contains(key) => {
-            let is_reported = client.storage().await?.group_errors.values().any(|why| why.contains(key));
+        Err(error) if loss.is_named_in(&error.to_string()) => {
+            let is_reported = client.storage().await?.group_errors.values().any(|why| loss.is_named_in(why));
             if is_reported { Ok(()) } else { Err("the operator is not told of the loss".into()) }
         }
         Err(error) => Err(error.into()),

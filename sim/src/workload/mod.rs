@@ -42,6 +42,7 @@ mod spec;
 mod subscriber;
 mod transformer;
 mod trials;
+mod two_groups;
 mod upgrade;
 mod upkeep;
 mod write_modes;

@@ -150,11 +150,11 @@ async fn put_as(client: &Client, stream: &str, options: ProducerOptions) -> Resu
 }
 
 /// Creates two streams in one group, and fills some segments with their records. Most of the bytes are those of [`LARGER_STREAM`].
-pub(super) async fn interleave(client: &Client) -> Result<(), Failure> {
+pub(super) async fn interleave(client: &Client, settings: &StreamSettings) -> Result<(), Failure> {
     let mut producers = Vec::new();
     for (stream, bytes) in [("smaller", 1 << 10), (LARGER_STREAM, 10 << 10)] {
         if !client.list_streams().await?.iter().any(|listed| listed.name == stream) {
-            client.create_stream(stream, 1, StreamSettings::default()).await?;
+            client.create_stream(stream, 1, settings.clone()).await?;
         }
         client.wait_active(stream).await?;
         for shard in client.list_shards(stream).await?.iter().filter(|shard| shard.group != GroupId(1)) {

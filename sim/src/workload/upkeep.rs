@@ -8,7 +8,7 @@ use braid_client::{Client, Error, GroupId, NodeId, ReplicaFault, StorageStatus, 
 use braid_env::time::{self, Instant};
 
 use super::liveness::Answering;
-use super::{RETRY, lost_object, producer, trials, write_modes};
+use super::{RETRY, lost_object, producer, trials, two_groups, write_modes};
 use crate::history::{Note, Recorder};
 
 const DEADLINE_MS: u64 = 5_000;
@@ -55,9 +55,14 @@ pub enum Chore {
     WithdrawLosses,
     /// The trial of `write_modes.rs`.
     WriteModes,
+    /// The trials of `two_groups.rs`.
+    FenceForgottenRun,
+    MoveWithTokens,
+    /// Gives the leadership of each data group to another replica.
+    ChangeLeaders,
     /// This and the following are the trials of `trials.rs`, most of them with a stream's name.
     Put(String),
-    Interleave,
+    Interleave(StreamSettings),
     MoveShard(String),
     Migrate,
     Produce(String),
@@ -158,7 +163,10 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::NoticeCopy => require_storage(&client, is_fenced).await?,
         Chore::DisableTiering => client.set_tiering(false).await?,
         Chore::Put(stream) => trials::put(&client, stream).await?,
-        Chore::Interleave => trials::interleave(&client).await?,
+        Chore::Interleave(settings) => trials::interleave(&client, settings).await?,
+        Chore::FenceForgottenRun => two_groups::fence_forgotten_run(&client).await?,
+        Chore::MoveWithTokens => two_groups::move_with_tokens(&client).await?,
+        Chore::ChangeLeaders => change_leaders(&client).await?,
         Chore::MoveShard(stream) => trials::move_shard(&client, stream).await?,
         Chore::Migrate => trials::migrate(&client).await?,
         Chore::Produce(stream) => trials::produce(&client, stream).await?,
@@ -167,6 +175,16 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::SwitchCompression(stream) => trials::switch_compression(&client, stream).await?,
         Chore::WriteModes => write_modes::try_write_modes(&client).await?,
         Chore::RecordBackup => trials::record_backup(&client).await?,
+    }
+    Ok(())
+}
+
+async fn change_leaders(client: &Client) -> Result<(), Failure> {
+    for group in client.cluster_status().await?.groups {
+        let followers = group.replicas.iter().filter(|replica| replica.voter && Some(replica.node) != group.leader);
+        if let Some(follower) = followers.map(|replica| replica.node).min() {
+            client.transfer_leader(group.id, follower).await?;
+        }
     }
     Ok(())
 }

@@ -26,9 +26,7 @@ pub(super) async fn try_write_modes(client: &Client) -> Result<(), Failure> {
     if !client.wait_active(STREAM).await?.takes_metadata {
         return Ok(());
     }
-    let nodes = client.cluster_status().await?.nodes;
-    let node = nodes.iter().find(|node| node.live).ok_or("no node is live")?;
-    let mut node = BraidClient::new(client.channel(&node.client_address)?);
+    let mut node = connect_to_node(client).await?;
     let on_demand = Change::Mode(StreamMode::OnDemand.into());
     for change in [on_demand, Change::WarmMibps(WARM_SHARDS), Change::EvenDistribution(true)] {
         let request =
@@ -38,6 +36,12 @@ pub(super) async fn try_write_modes(client: &Client) -> Result<(), Failure> {
     }
     put_evenly(&mut node).await?;
     read_headers(client).await
+}
+
+pub(super) async fn connect_to_node(client: &Client) -> Result<BraidClient<Channel>, Failure> {
+    let nodes = client.cluster_status().await?.nodes;
+    let node = nodes.iter().find(|node| node.live).ok_or("no node is live")?;
+    Ok(BraidClient::new(client.channel(&node.client_address)?))
 }
 
 async fn put_evenly(node: &mut BraidClient<Channel>) -> Result<(), Failure> {

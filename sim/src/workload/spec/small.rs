@@ -52,6 +52,9 @@ impl WorkloadSpec {
         if features.contains(&Feature::Tiering) && dice.percent(80) {
             spec.limits.manifest_fan_out = Some(2);
         }
+        if features.contains(&Feature::Tiering) && dice.percent(30) {
+            spec.limits.object_part_bytes = Some(dice.between(4 << 10, 16 << 10) as usize);
+        }
         // A sweep of several steps may leave an orphan to the next one, which compaction's long periods would put off.
         if features.contains(&Feature::Tiering) && !features.contains(&Feature::Compaction) && dice.percent(30) {
             spec.limits.sweep_ids = Some(dice.between(1, 32) as usize);
