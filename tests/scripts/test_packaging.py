@@ -73,10 +73,14 @@ class Release(CheckoutTest):
 
 
 class Package(CheckoutTest):
-    def test_an_option_that_cannot_apply_is_refused(self) -> None:
+    def setUp(self) -> None:
+        super().setUp()
         self.copy_scripts("package", "common", "toolchain")
         self.stand_in("uname", "echo x86_64")
-        self.stand_in("realpath", 'echo "$2"')
+        (self.bin / "realpath").symlink_to(shutil.which("realpath"))
+
+    def test_an_option_that_cannot_apply_is_refused(self) -> None:
+        self.write("dist/programs/braid", "")
         for arguments, variables, cause in [
             (["--quick"], {}, "usage"),
             (["--target"], {}, "the target is ''"),
@@ -84,6 +88,8 @@ class Package(CheckoutTest):
             (["--target", "aarch64-unknown-linux-gnu"], {"PGO": "on"}, "only for x86-64"),
             (["--tuned", "."], {}, "take no directory"),
             (["missing"], {}, "there is no directory missing"),
+            (["checkout/dist"], {}, "empties dist/"),
+            (["checkout/dist/programs"], {}, "empties dist/"),
             ([], {"BOLT": "yes"}, "use on or off"),
         ]:
             with self.subTest(cause):
