@@ -95,6 +95,19 @@ class Package(CheckoutTest):
             with self.subTest(cause):
                 self.assertIn(cause, self.run_script("package", *arguments, status=1, **variables))
 
+    def test_the_files_of_a_source_archive_get_the_given_time_or_the_current_one(self) -> None:
+        shutil.rmtree(self.root / ".git")
+        self.write("Cargo.toml", '[workspace.package]\nversion = "1.2.3"\n')
+        for name in ["check-tools", "duckdb", "libjq", "ca-bundle", "licences"]:
+            self.write_script(f"scripts/{name}", "")
+        self.stand_in("cargo")
+        self.stand_in("rustc", rustc(RELEASE_RUST))
+        self.stand_in("date", "echo 2000")
+        # Ends the script as it begins to collect the files.
+        self.stand_in("mkdir", 'echo "time: $SOURCE_DATE_EPOCH"; exit 3')
+        self.assertIn("time: 1000\n", self.run_script("package", ".", status=3, SOURCE_DATE_EPOCH="1000"))
+        self.assertIn("time: 2000\n", self.run_script("package", ".", status=3))
+
 
 class Licences(unittest.TestCase):
     def test_a_crate_needs_one_choice_of_only_allowed_licences(self) -> None:
