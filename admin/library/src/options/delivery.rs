@@ -24,7 +24,7 @@ pub struct DeliveryOptions {
                 braid+https://HOST:PORT/STREAM, opensearch+https://HOST/INDEX or https://HOST/PATH"
     )]
     pub to: Option<String>,
-    /// Write a shard's batch when its first record has waited this long [default: 10s; 1s for a database copy in PostgreSQL]
+    /// Write a shard's batch when its first record has waited this long [default: 1s for a database copy in PostgreSQL, 250ms to another cluster, otherwise 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
     every: Option<u64>,
     /// Write it earlier at this size [default: 64MiB for files, 16MiB for a database copy in PostgreSQL, otherwise 5MiB]
