@@ -9,12 +9,14 @@ use std::sync::OnceLock;
 use braid_proto::v1;
 use braid_stream::md5_lanes::Hashes;
 use braid_stream::metadata::{Metadata, MetadataRef};
+use braid_stream::name::PartitionKey;
 use braid_stream::producer::Bookmark;
 use braid_stream::slice::RecordView;
 use braid_stream::{HashKey, SequenceNumber};
 use bytes::Bytes;
 
 use crate::admin::shards::ShardId;
+use crate::aggregate::{self, Part};
 use crate::caller::Reason;
 use crate::error::{Error, ErrorKind};
 use crate::wire;
@@ -123,6 +125,23 @@ impl PutRecord {
     /// Its data.
     pub fn data(&self) -> &Bytes {
         &self.data
+    }
+
+    /// For workers: the records in a KPL aggregate, each with only its own keys and data. `None` if this is no aggregate, an empty
+    /// one, or one with a key that a stream would refuse.
+    #[doc(hidden)]
+    pub fn unpack(&self) -> Option<Vec<PutRecord>> {
+        let parts = aggregate::unpack(&self.data).filter(|parts| !parts.is_empty())?;
+        parts.into_iter().map(PutRecord::from_part).collect()
+    }
+
+    fn from_part(part: Part) -> Option<PutRecord> {
+        PartitionKey::check_text(&part.partition_key).ok()?;
+        let explicit = part.explicit_hash_key.as_deref().map(HashKey::parse).transpose().ok()?;
+        // Readers unpack only once, so a part that looks like an aggregate stays wrapped.
+        let is_nested = aggregate::unpack(&part.data).is_some();
+        let data = if is_nested { aggregate::pack(std::slice::from_ref(&part)) } else { part.data };
+        Some(PutRecord::new(part.partition_key, data).explicit_hash_key(explicit))
     }
 
     /// The record for a PutRecords call without numbers.
@@ -263,6 +282,24 @@ impl From<PutFailed> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_aggregate_is_unpacked_only_if_a_stream_takes_all_its_keys() {
+        let part = |key: &str, hash_key: Option<&str>| Part {
+            partition_key: key.to_owned(),
+            explicit_hash_key: hash_key.map(str::to_owned),
+            data: "x".into(),
+        };
+        let unpacked = |parts: &[Part]| PutRecord::new("a", aggregate::pack(parts)).unpack();
+        let expected = vec![PutRecord::new("b", "x"), PutRecord::new("c", "x").explicit_hash_key(HashKey(7))];
+        assert_eq!(unpacked(&[part("b", None), part("c", Some("7"))]), Some(expected));
+        assert_eq!(unpacked(&[part("b", None), part("", None)]), None);
+        assert_eq!(unpacked(&[part("b", Some("seven"))]), None);
+        assert_eq!(unpacked(&[]), None);
+
+        let nested = [Part { data: aggregate::pack(&[part("c", None)]), ..part("b", None) }];
+        assert_eq!(unpacked(&nested), Some(vec![PutRecord::new("b", aggregate::pack(&nested))]));
+    }
 
     #[test]
     fn a_record_is_the_same_whenever_its_key_is_hashed() {

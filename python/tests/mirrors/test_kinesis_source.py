@@ -1,5 +1,6 @@
 """A source that reads kinesalite, moto, or another Braid cluster. AWS itself is not tested."""
 
+import hashlib
 from types import SimpleNamespace
 
 import boto3
@@ -26,6 +27,28 @@ def put(client, numbers):
     entries = [{"PartitionKey": key, "Data": data} for key, data in records(numbers)]
     for start in range(0, len(entries), 500):
         assert client.put_records(StreamName="orders", Records=entries[start : start + 500])["FailedRecordCount"] == 0
+
+
+def put_aggregates(client, numbers):
+    """As the KPL does: an aggregate has records of one of the two shards, the key "a", and its first record's hash key."""
+
+    def hash_key(key):
+        return int.from_bytes(hashlib.md5(key.encode()).digest(), "big")
+
+    def field(tag, content):
+        """Protobuf's encoding, for less than 128 bytes."""
+        return bytes([tag << 3 | 2, len(content)]) + content
+
+    for shard in (0, 1):
+        own = [(key, data) for key, data in records(numbers) if hash_key(key) >> 127 == shard]
+        for start in range(0, len(own), 30):
+            parts = own[start : start + 30]
+            message = b"".join(field(1, key.encode()) for key, _ in parts)
+            for nth, (_, data) in enumerate(parts):
+                message += field(3, bytes([1 << 3, nth]) + field(3, data.encode()))
+            aggregate = b"\xf3\x89\x9a\xc2" + message + hashlib.md5(message).digest()
+            explicit = str(hash_key(parts[0][0]))
+            client.put_record(StreamName="orders", PartitionKey="a", ExplicitHashKey=explicit, Data=aggregate)
 
 
 def split_and_merge(client):
@@ -68,7 +91,8 @@ def test_throttling_expired_iterators_and_killed_workers_double_nothing(second, 
     with FaultyProxy(kinesis.port) as proxy:
         second.run(*create_source(second, proxy.port))
         for start in (1_000, 2_000):
-            put(kinesis.client, range(start, start + 1_000))
+            put_aggregates(kinesis.client, range(start, start + 500))
+            put(kinesis.client, range(start + 500, start + 1_000))
             wait_for("some of them are copied", lambda start=start: count(orders) > start)
             second.kill_worker()
             second.start_worker()

@@ -2,6 +2,7 @@
 //!
 //! A position is an *anchor*: a record's sequence number, and the number under which it is written. Each following record gets
 //! the next number. So a rerun from any stored position gives each record the same number, and the cluster stores it once.
+//! An aggregate takes one number for each of its parts. As an anchor, it has the first of them until it is stored, and then the last.
 //!
 //! Invariant: a new iterator begins at the anchor. If Kinesis no longer has that record, the numbers hold only if it has all later
 //! ones. That is certain if the shard was complete at a time within its retention.

@@ -1,8 +1,9 @@
 //! Copies one Kinesis shard, with a producer of its own.
 
+use std::mem;
 use std::time::Duration;
 
-use braid_client::{Metadata, Producer, ProducerOptions, PutRecord};
+use braid_client::{Metadata, MetadataBuilder, Producer, ProducerOptions, PutRecord};
 use braid_env::time::wall_ms;
 use braid_pipeline::{Counts, KINESIS_GAP, KinesisShard};
 use braid_stream::HashKey;
@@ -21,6 +22,9 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a read reserves. A page of a backlog may have 10 MiB, but Kinesis then throttles the shard to 2 MiB/s.
 const PAGE_BYTES: u64 = 4 << 20;
+
+/// A page of aggregates may hold a million records. They are put in batches of about this many, to bound their memory.
+const PUTS_AT_ONCE: usize = 10_000;
 
 /// Kinesis may show a record some time after its arrival.
 const VISIBLE_WITHIN_S: u64 = 5;
@@ -112,13 +116,7 @@ impl ShardCopy<'_> {
         }
         let Some(first_number) = self.next_number else { return Ok(()) };
         if let Some(last) = records.last() {
-            let mut puts =
-                Vec::from_iter(records.iter().zip(first_number..).map(|(record, number)| self.to_put(record, number)));
-            puts.retain(|put| !self.producer.has_stored(put));
-            self.check_sizes(&puts)?;
-            self.producer.put_all(puts).await.map_err(braid_client::Error::from)?;
-
-            let count = records.len() as u64;
+            let count = self.append(records, first_number).await?;
             let stored = anchor(last, first_number + count - 1, true)?;
             self.next_number = Some(first_number + count);
             self.update(|position| *position = stored);
@@ -169,6 +167,30 @@ impl ShardCopy<'_> {
         Ok(0)
     }
 
+    /// Returns how many records it has made of them, and so how many numbers it has used.
+    async fn append(&self, records: &[Record], first_number: u64) -> Result<u64, Stall> {
+        let mut count = 0;
+        let mut puts = Vec::new();
+        for record in records {
+            for put in self.to_puts(record) {
+                puts.push(put.number(first_number + count));
+                count += 1;
+            }
+            if puts.len() >= PUTS_AT_ONCE {
+                self.put_missing(mem::take(&mut puts)).await?;
+            }
+        }
+        self.put_missing(puts).await?;
+        Ok(count)
+    }
+
+    async fn put_missing(&self, mut puts: Vec<PutRecord>) -> Result<(), Stall> {
+        puts.retain(|put| !self.producer.has_stored(put));
+        self.check_sizes(&puts)?;
+        self.producer.put_all(puts).await.map_err(braid_client::Error::from)?;
+        Ok(())
+    }
+
     fn check_sizes(&self, puts: &[PutRecord]) -> Result<(), Stall> {
         let limit = self.session.record_bytes_max;
         let Some(size) = puts.iter().map(record_size).find(|size| *size > limit) else { return Ok(()) };
@@ -179,27 +201,34 @@ impl ShardCopy<'_> {
         )))
     }
 
-    fn to_put(&self, record: &Record, number: u64) -> PutRecord {
+    fn to_puts(&self, record: &Record) -> Vec<PutRecord> {
         let key = record.partition_key.as_ref().unwrap_or(&record.sequence_number);
+        let put = PutRecord::new(key, record.data.clone());
+        let arrival_ms = (record.approximate_arrival_timestamp * 1e3).round() as u64;
+        let timed = || Metadata::builder().producer_time_ms(arrival_ms);
+        // KCL drops a whole aggregate if one of its keys is outside the shard, and the shards here have other ranges.
+        if let Some(parts) = put.unpack() {
+            return parts.into_iter().map(|part| add_metadata(part, timed())).collect();
+        }
         // Kinesis does not return an explicit hash key. Records that must have had one go to their shard's first key.
         let range = self.shard.hash_key_range;
         let is_by_key = record.partition_key.is_none() || range.contains(HashKey::of_partition_key(key));
         let explicit = (!is_by_key).then(|| range.start());
-        let put = PutRecord::new(key, record.data.clone()).explicit_hash_key(explicit).number(number);
-        let arrival_ms = (record.approximate_arrival_timestamp * 1e3).round() as u64;
-        let metadata = Metadata::builder().producer_time_ms(arrival_ms);
-        let metadata = if record.partition_key.is_none() { metadata.no_key() } else { metadata };
-        // The largest records of Kinesis fit into a stream only without their time.
-        let has_room =
-            |metadata: &Metadata| record_size(&put) + metadata.as_bytes().len() as u64 <= RECORD_BYTES_CEILING;
-        match metadata.build().ok().filter(has_room) {
-            Some(metadata) => put.with_metadata(metadata),
-            None => put,
-        }
+        let metadata = if record.partition_key.is_none() { timed().no_key() } else { timed() };
+        vec![add_metadata(put.explicit_hash_key(explicit), metadata)]
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut KinesisShard) -> T) -> T {
         change(self.session.progress().shards.entry(self.id).or_default())
+    }
+}
+
+/// The largest records of Kinesis fit into a stream only without their time.
+fn add_metadata(put: PutRecord, metadata: MetadataBuilder) -> PutRecord {
+    let has_room = |metadata: &Metadata| record_size(&put) + metadata.as_bytes().len() as u64 <= RECORD_BYTES_CEILING;
+    match metadata.build().ok().filter(has_room) {
+        Some(metadata) => put.with_metadata(metadata),
+        None => put,
     }
 }
 
