@@ -113,6 +113,11 @@ def test_a_mistaken_export_fences_nothing(tmp_path, first, second, orders, mirro
     write(orders, range(10))
     assert sorted(stored(orders)) == list(range(10))
 
+    second.create("unrelated")
+    first.create("unrelated")
+    assert "never a mirror" in first.refused("mirror", "fence", "unrelated", *fence[3:])
+    assert not first.json("stream", "describe", "unrelated")["read_only"]
+
 
 def test_a_mirror_has_the_rights_of_its_own_creator(tmp_path, first):
     def policy(*actions):

@@ -94,7 +94,7 @@ async fn promoted_site(args: &Args, from: &str, here: &Site, export: &Path) -> R
     let there = Site::new(&client, args.remote_stream.as_ref().unwrap_or(&args.stream)).on(Side::Source);
     let own = here.describe().await.map_err(failure)?;
     let other = there.active().await.map_err(failure)?;
-    if other.identity == own.identity || other.created_ms > own.created_ms {
+    if !is_copy(&other, &own) {
         return Err(Failure::new(Exit::Refused, "the stream at --from was never a mirror of this one"));
     }
     if other.mirror.is_some() {
@@ -103,17 +103,25 @@ async fn promoted_site(args: &Args, from: &str, here: &Site, export: &Path) -> R
     Ok(there.bound_to(&other))
 }
 
+/// A copy takes its source's creation time, unless its own clock was behind that. Then a mirrored shard must show the relation.
+fn is_copy(other: &Description, own: &Description) -> bool {
+    let has_mirrored_shard = own.shards.range(..other.first_own_shard).any(|(index, _)| is_common(*index, own, other));
+    let is_related = other.created_ms == own.created_ms || (other.created_ms < own.created_ms && has_mirrored_shard);
+    is_related && other.identity != own.identity
+}
+
+fn is_common(shard: u32, own: &Description, other: &Description) -> bool {
+    let pair = own.shards.get(&shard).zip(other.shards.get(&shard));
+    pair.is_some_and(|(own, other)| (own.created_s, own.range) == (other.created_s, other.range))
+}
+
 /// By shard, the offsets of the readable records that the other site lacks.
 async fn find_tails(here: &Site, own: &Description, there: &Site) -> Result<BTreeMap<u32, Range<Offset>>, Failure> {
     let other = there.active().await.map_err(failure)?;
-    let is_common = |index: &u32| {
-        let pair = own.shards.get(index).zip(other.shards.get(index));
-        pair.is_some_and(|(own, other)| (own.created_s, own.range) == (other.created_s, other.range))
-    };
     let own_ends = here.ends(own).await.map_err(failure)?;
     let other_ends = there.ends(&other).await.map_err(failure)?;
     let tails = own.shards.keys().map(|index| {
-        let copied = if is_common(index) { other_ends[index].next } else { Offset::ZERO };
+        let copied = if is_common(*index, own, &other) { other_ends[index].next } else { Offset::ZERO };
         (*index, copied.max(own_ends[index].trimmed)..own_ends[index].next)
     });
     Ok(tails.filter(|(_, offsets)| !offsets.is_empty()).collect())
