@@ -32,6 +32,7 @@ use braid_stream::catalog::Mirror;
 
 pub use error::{MirrorError, Side};
 pub use memory::{MemoryShare, TransferMemory};
+pub use readers::EXPIRY_MARGIN_MS;
 use session::Session;
 pub use site::Site;
 pub use switch::{fence, promote_by_force};

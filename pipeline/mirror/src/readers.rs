@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::{MirrorError, kcl};
 
 /// Records that expire at the source within this time count as expired. The two sites don't trim at the same moment.
-const EXPIRY_MARGIN_MS: u64 = 60_000;
+pub const EXPIRY_MARGIN_MS: u64 = 60_000;
 
 const READS_AT_ONCE: usize = 8;
 

@@ -142,7 +142,7 @@ def test_the_former_source_saves_its_tail_and_mirrors_afresh(tmp_path, first, se
     assert_once_and_in_order(stored(orders), [*range(1_000), *range(5_000, 5_100), *range(6_000, 6_100)])
 
 
-def test_a_switch_waits_for_a_group_that_needs_records_which_only_the_source_has_kept(first, second):
+def test_a_switch_waits_for_a_group_that_needs_records_which_only_the_source_has_kept(tmp_path, first, second):
     orders, mirror = first.create("orders", 1, retention=timedelta(hours=1)), second.stream("orders")
     second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
     write(orders, range(100))
@@ -169,6 +169,10 @@ def test_a_switch_waits_for_a_group_that_needs_records_which_only_the_source_has
     write(mirror, range(300, 400))
     with mirror.group("billing") as group:
         assert_once_and_in_order(take(group, 100), range(300, 400))
+
+    older = tmp_path / "older.jsonl"
+    assert first.json("mirror", "fence", "orders", "--from", second.endpoints[0], "--export", older)["exported"] == 200
+    assert_once_and_in_order([int(json.loads(line)["data"]) for line in older.read_text().splitlines()], range(200))
 
 
 def test_a_forced_promotion_names_the_groups_that_had_read_further(second, link, orders, mirror):

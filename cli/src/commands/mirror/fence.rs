@@ -1,8 +1,8 @@
 //! `braid mirror fence`: after a forced promotion of the other site, makes the former source read-only, and saves what only it has.
 //!
-//! Invariant: the export is reported only after the file was read back, and has as many records as the shards' ends say.
+//! Invariant: the export is reported only after the file was read back, and has every record after the other site's ends.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::ops::Range;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use braid_admin::text::counted;
 use braid_client::{Client, Offset, SequenceNumber, ShardId};
-use braid_mirror::{Side, Site, fence};
+use braid_mirror::{EXPIRY_MARGIN_MS, Side, Site, fence};
 use braid_stream::mirror::calls::{Description, MirroredSlice, TRANSFER_BYTES_MAX};
 use braid_stream::slice::EncodedRecords;
 use serde_json::json;
@@ -19,7 +19,7 @@ use super::failure;
 use crate::commands::resource::remote::RemoteFlags;
 use crate::exit::{Exit, Failure};
 use crate::output::record::Shown;
-use crate::output::{Format, note, print_result, waiting};
+use crate::output::{Format, note, print_result, print_warning, waiting};
 
 /// Make a stream read-only, and save the records that the promoted site lacks
 ///
@@ -48,6 +48,14 @@ pub struct Args {
     remote: RemoteFlags,
 }
 
+/// Consecutive records of one shard that the other site lacks.
+struct Span {
+    shard: u32,
+    offsets: Range<Offset>,
+    /// Whether they precede the other site's oldest record. Otherwise they follow the last one that it has copied.
+    is_older: bool,
+}
+
 pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Failure> {
     let stream = &args.stream;
     let here = Site::new(client, stream);
@@ -67,17 +75,27 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
     let still_fenced =
         |failure: Failure| failure.prefixed(&format!("stream {stream} is read-only, but not exported: "));
     let export = async {
-        let tails = find_tails(&here, &fenced, &there).await?;
-        write_tails(&here.bound_to(&fenced), &fenced, &tails, path).await?;
-        Ok((verify(path, &tails)?, tails.len()))
+        let missing = find_missing(&here, &fenced, &there).await?;
+        let written = write_file(&here.bound_to(&fenced), &fenced, &missing, path).await?;
+        verify(path, &written)?;
+        Ok(written)
     };
-    let (records, shards) = waiting("exporting".into(), export).await.map_err(still_fenced)?;
+    let written: Vec<Span> = waiting("exporting".into(), export).await.map_err(still_fenced)?;
+    let records = count(&written);
+    let shards = BTreeSet::from_iter(written.iter().map(|span| span.shard)).len();
     let line = format!(
         "Stream {stream} is read-only. {} has the {} that only this site has.",
         path.display(),
         counted(records, "record")
     );
     print_result(format, &line, json!({ "stream": stream, "fenced": true, "exported": records, "shards": shards }))?;
+    let older = count(written.iter().filter(|span| span.is_older));
+    if older > 0 {
+        let older = counted(older, "record");
+        let message =
+            format!("the file has {older} from before the other site's oldest, which it may have had and removed");
+        print_warning(&message, format);
+    }
     note(
         format,
         &format!("To mirror the other site afresh: `braid stream delete {stream}`, and then `braid mirror create`."),
@@ -115,41 +133,81 @@ fn is_common(shard: u32, own: &Description, other: &Description) -> bool {
     pair.is_some_and(|(own, other)| (own.created_s, own.range) == (other.created_s, other.range))
 }
 
-/// By shard, the offsets of the readable records that the other site lacks.
-async fn find_tails(here: &Site, own: &Description, there: &Site) -> Result<BTreeMap<u32, Range<Offset>>, Failure> {
+/// In the order of shards and offsets.
+async fn find_missing(here: &Site, own: &Description, there: &Site) -> Result<Vec<Span>, Failure> {
     let other = there.active().await.map_err(failure)?;
     let own_ends = here.ends(own).await.map_err(failure)?;
     let other_ends = there.ends(&other).await.map_err(failure)?;
-    let tails = own.shards.keys().map(|index| {
-        let copied = if is_common(*index, own, &other) { other_ends[index].next } else { Offset::ZERO };
-        (*index, copied.max(own_ends[index].trimmed)..own_ends[index].next)
-    });
-    Ok(tails.filter(|(_, offsets)| !offsets.is_empty()).collect())
+    let mut missing = Vec::new();
+    for &shard in own.shards.keys() {
+        let end = own_ends[&shard];
+        let mut tail = end.trimmed..end.next;
+        if is_common(shard, own, &other) {
+            let copy = other_ends[&shard];
+            missing.push(Span { shard, offsets: end.trimmed..copy.trimmed.min(end.next), is_older: true });
+            tail.start = tail.start.max(copy.next);
+        }
+        missing.push(Span { shard, offsets: tail, is_older: false });
+    }
+    missing.retain(|span| !span.offsets.is_empty());
+    Ok(missing)
 }
 
-async fn write_tails(
-    here: &Site,
-    stream: &Description,
-    tails: &BTreeMap<u32, Range<Offset>>,
-    path: &Path,
-) -> Result<(), Failure> {
+/// Returns what the file has.
+async fn write_file(here: &Site, stream: &Description, missing: &[Span], path: &Path) -> Result<Vec<Span>, Failure> {
     let unwritable = |error: std::io::Error| Failure::failed(format!("{}: {error}", path.display()));
     let mut file = BufWriter::new(File::create_new(path).map_err(unwritable)?);
-    for (&shard, offsets) in tails {
-        let mut next = offsets.start;
-        while next < offsets.end {
-            let read = here.slices(vec![(shard, next)], TRANSFER_BYTES_MAX).await.map_err(failure)?.pop();
-            let slices = read.filter(|read| read.first == next).map(|read| read.slices).unwrap_or_default();
-            let gone = || Failure::failed(format!("the records of {} from offset {next} on are gone", ShardId(shard)));
-            next = slices.last().ok_or_else(gone)?.end();
-            for slice in slices {
-                for line in lines(shard, stream.shards[&shard].created_s, &slice)? {
+    let mut written = Vec::new();
+    for span in missing {
+        let mut next = span.offsets.start;
+        while next < span.offsets.end {
+            for slice in read_on(here, stream, span, &mut next).await? {
+                for line in lines(span.shard, stream.shards[&span.shard].created_s, &slice)? {
                     writeln!(file, "{line}").map_err(unwritable)?;
                 }
+                note_written(&mut written, Span { offsets: slice.first..slice.end(), ..*span });
             }
         }
     }
-    file.flush().and_then(|()| file.get_ref().sync_all()).map_err(unwritable)
+    file.flush().and_then(|()| file.get_ref().sync_all()).map_err(unwritable)?;
+    Ok(written)
+}
+
+/// Reads some of the span's slices, and advances `next`. Of the older records, it leaves out those that expire here too.
+async fn read_on(
+    here: &Site,
+    stream: &Description,
+    span: &Span,
+    next: &mut Offset,
+) -> Result<Vec<MirroredSlice>, Failure> {
+    let from = *next;
+    let gone = || Failure::failed(format!("the records of {} from offset {from} on are gone", ShardId(span.shard)));
+    let read = here.slices(vec![(span.shard, from)], TRANSFER_BYTES_MAX).await.map_err(failure)?.pop();
+    let read = read.filter(|read| read.first == from || span.is_older).ok_or_else(gone)?;
+    *next = read.slices.last().map_or(read.first, MirroredSlice::end);
+    if *next <= from {
+        return Err(gone());
+    }
+    let kept_since_ms = (read.time_ms + EXPIRY_MARGIN_MS).saturating_sub(stream.settings.retention_ms);
+    let mut slices = read.slices;
+    if span.is_older {
+        slices.retain(|slice| slice.first < span.offsets.end && slice.arrival_ms >= kept_since_ms);
+    }
+    Ok(slices)
+}
+
+fn note_written(written: &mut Vec<Span>, span: Span) {
+    if let Some(last) = written.last_mut()
+        && (last.shard, last.is_older, last.offsets.end) == (span.shard, span.is_older, span.offsets.start)
+    {
+        last.offsets.end = span.offsets.end;
+    } else {
+        written.push(span);
+    }
+}
+
+fn count<'a>(spans: impl IntoIterator<Item = &'a Span>) -> u64 {
+    spans.into_iter().map(|span| span.offsets.end.0 - span.offsets.start.0).sum()
 }
 
 fn lines(shard_index: u32, created_s: u64, slice: &MirroredSlice) -> Result<Vec<String>, Failure> {
@@ -173,18 +231,16 @@ fn lines(shard_index: u32, created_s: u64, slice: &MirroredSlice) -> Result<Vec<
     Ok(records.records().zip(0..).map(line).collect())
 }
 
-/// Returns the number of records.
-fn verify(path: &Path, tails: &BTreeMap<u32, Range<Offset>>) -> Result<u64, Failure> {
+fn verify(path: &Path, written: &[Span]) -> Result<(), Failure> {
     let wrong = |why: &dyn std::fmt::Display| Failure::failed(format!("{} does not read back: {why}", path.display()));
     let mut lines = BufReader::new(File::open(path).map_err(|error| wrong(&error))?).lines();
-    let mut count = 0;
-    for offset in tails.values().flat_map(|offsets| offsets.start.0..offsets.end.0) {
+    let offsets = written.iter().flat_map(|span| span.offsets.start.0..span.offsets.end.0);
+    for (offset, line_number) in offsets.zip(1_u64..) {
         let line = lines.next().ok_or_else(|| wrong(&"it ends early"))?.map_err(|error| wrong(&error))?;
         let record: serde_json::Value = serde_json::from_str(&line).map_err(|error| wrong(&error))?;
-        count += 1;
         if record["offset"] != offset {
-            return Err(wrong(&format!("line {count} has another record")));
+            return Err(wrong(&format!("line {line_number} has another record")));
         }
     }
-    Ok(count)
+    Ok(())
 }
