@@ -5,6 +5,9 @@ use std::fmt;
 use braid_client::{ErrorKind, Reason};
 use braid_stream::{Offset, ShardId};
 
+/// The doctor looks for these words in a worker's report.
+pub const PROMOTION_EXPIRED: &str = "the promotion has expired";
+
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Side {
     Source,
@@ -56,8 +59,9 @@ pub enum MirrorError {
     #[error("the source was deleted. Delete the stream here, or keep it with `braid mirror promote --force --stream`")]
     Deleted,
     #[error(
-        "the promotion has expired before the source was fenced, and the copy goes on. Promote it again. To call it off, delete the \
-         mirror and create it again, which copies nothing twice"
+        "{} before the source was fenced, and the copy goes on. Promote it again. To call it off, delete the mirror and create it \
+         again, which copies nothing twice",
+        PROMOTION_EXPIRED
     )]
     PromotionExpired,
     #[error(

@@ -30,7 +30,7 @@ use braid_env::backoff::Backoff;
 use braid_env::time::{self, Instant};
 use braid_stream::catalog::Mirror;
 
-pub use error::{MirrorError, Side};
+pub use error::{MirrorError, PROMOTION_EXPIRED, Side};
 pub use memory::{MemoryShare, TransferMemory};
 pub use readers::EXPIRY_MARGIN_MS;
 use session::Session;

@@ -74,6 +74,8 @@ def test_an_abandoned_promotion_expires_and_one_that_was_overtaken_fails(tmp_pat
         second.run("mirror", "create", "dr", "--stream", "orders", *source)
         assert "braid:SwitchMirror" in second.refused("mirror", "promote", "dr")
         second.wait_until_stopped("mirror", "dr", "the promotion has expired")
+        findings = second.findings()
+        assert "The promotion of mirror dr has expired" in findings and '"braid mirror promote dr"' not in findings
         first.create_key("mirror", mirror_policy)
         write(orders, range(100))
         wait_until_mirrored(orders, second.stream("orders"))

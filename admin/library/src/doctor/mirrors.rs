@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use braid_client::{Client, Resource};
+use braid_mirror::PROMOTION_EXPIRED;
 use braid_pipeline::{Mirror, Spec};
 use tokio::time::{Instant, timeout_at};
 
@@ -34,11 +35,27 @@ pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) ->
     };
     let lag = status.lag()?;
     if status.spec.promotion.is_some() {
-        let summary = format!("{subject} is being promoted, and is not done ({state}).");
-        return Some(finding(Urgency::Now, summary, "Neither site may take writes now.", resource, &state, "promote"));
+        return Some(unfinished_promotion(resource, &state));
     }
     let impact = format!("If the source is lost now, so are its records of the last {}.", age_text(lag));
     Some(finding(Urgency::Soon, summary(&subject, &state, lag, LAG_MAX)?, &impact, resource, &state, "status"))
+}
+
+/// Only the worker knows whether the source was fenced before the promotion's time ran out.
+fn unfinished_promotion(resource: &Resource, state: &State) -> Finding {
+    let name = &resource.name;
+    if !state.reason().is_some_and(|reason| reason.contains(PROMOTION_EXPIRED)) {
+        let summary = format!("Mirror {name} is being promoted, and is not done ({state}).");
+        return finding(Urgency::Now, summary, "Both sites may be refusing writes.", resource, state, "status");
+    }
+    let summary = format!("The promotion of mirror {name} has expired.");
+    let impact = "The streams that it has not switched still take writes at the source, and are copied.";
+    let steps = vec![
+        Step::manual("To call it off, delete the mirror and create it again. Nothing is copied twice."),
+        Step::manual(format!("To fence the source and switch to this site after all: braid mirror promote {name}")),
+        Step::run("To see which streams have switched:", format!("braid mirror status {name}")),
+    ];
+    Finding::new(Urgency::Soon, summary, impact.to_owned(), steps)
 }
 
 /// The read-only streams that no mirror keeps up: fenced ones, and what a deleted mirror or an interrupted restore has left.
