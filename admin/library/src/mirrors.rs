@@ -3,7 +3,7 @@
 //! Invariant: a lag is the time since the copy was last known to be complete. It is computed here, so it grows while the source is
 //! unreachable and while no worker runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use braid_client::{Client, Resource};
@@ -77,7 +77,14 @@ impl MirrorStatus {
         self.streams.iter().filter(is_pending).map(|(name, _)| name).collect()
     }
 
-    /// Whether it has been promoted, and so copies nothing any more.
+    /// The promotion's streams that no longer exist here, without their namespace. The mirror does not copy them again.
+    pub fn deleted(&self) -> Vec<&str> {
+        let existing = BTreeSet::from_iter(self.streams.keys().filter_map(|name| name.rsplit('/').next()));
+        let promoted = self.spec.promotion.iter().flat_map(|promotion| promotion.terms.keys());
+        promoted.map(String::as_str).filter(|local| !existing.contains(local)).collect()
+    }
+
+    /// Whether its promotion is over, and so it copies nothing any more. See also [`deleted`](MirrorStatus::deleted).
     pub fn is_promoted(&self) -> bool {
         self.spec.promotion.is_some() && self.unpromoted().is_empty()
     }

@@ -92,6 +92,10 @@ def test_an_abandoned_promotion_expires_and_one_that_was_overtaken_fails(tmp_pat
             assert "promoted by force" in promote.communicate(timeout=BOUND_S)[1]
         assert promote.returncode == 1
 
+        second.run("stream", "delete", "orders", "--yes")
+        wait_for("the mirror no longer counts as promoted", lambda: second.status("dr")["state"] == "ended")
+        assert "stream orders was deleted" in second.findings()
+
 
 def test_the_mirror_of_a_stale_copy_lags(tmp_path, first, second, link, orders, mirror):
     with Site(tmp_path / "third") as third:

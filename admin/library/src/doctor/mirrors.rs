@@ -33,12 +33,28 @@ pub async fn examine(client: &Client, resource: &Resource, deadline: Instant) ->
         Ok(Err(error)) => return Some(unexamined::from_error(&subject, &error)),
         Err(_) => return Some(unexamined::finding(&subject, "the request timed out")),
     };
+    if status.is_promoted() {
+        return deleted_copy(&status);
+    }
     let lag = status.lag()?;
     if status.spec.promotion.is_some() {
         return Some(unfinished_promotion(resource, &state));
     }
     let impact = format!("If the source is lost now, so are its records of the last {}.", age_text(lag));
     Some(finding(Urgency::Soon, summary(&subject, &state, lag, LAG_MAX)?, &impact, resource, &state, "status"))
+}
+
+/// Nothing says whether the stream was deleted before it had switched, or after.
+fn deleted_copy(status: &MirrorStatus) -> Option<Finding> {
+    let name = &status.resource.name;
+    let stream = status.deleted().into_iter().next()?;
+    let summary = format!("Mirror {name} has ended: stream {stream} was deleted during or after its promotion.");
+    let impact = "The mirror does not copy it again. If the source still takes its writes, it has no second site.";
+    let steps = vec![
+        Step::run("Delete the mirror:", format!("braid mirror delete {name}")),
+        Step::manual("To copy the stream afresh, create a mirror of it."),
+    ];
+    Some(Finding::new(Urgency::Soon, summary, impact.to_owned(), steps))
 }
 
 /// Only the worker knows whether the source was fenced before the promotion's time ran out.

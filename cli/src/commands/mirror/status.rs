@@ -56,6 +56,9 @@ pub async fn show(admin: &Admin, name: &str, watch: Watch) -> Result<(), Failure
         status.spec.kcl_applications.iter().map(|(name, stream)| ("KCL", format!("{name}, which reads {stream}"))),
     );
     rows.extend(status.streams.iter().map(|(stream, role)| ("stream", format!("{stream}: {}", role.name()))));
+    rows.extend(
+        status.deleted().into_iter().map(|stream| ("stream", format!("{stream}: deleted, and not copied again"))),
+    );
     for (label, text) in rows {
         print_line(&escaped(&format!("  {label:14}  {text}")))?;
     }
@@ -69,8 +72,18 @@ fn endpoints(status: &MirrorStatus) -> String {
 fn state_text(status: &MirrorStatus) -> String {
     match &status.spec.promotion {
         None => status.state.to_string(),
-        Some(_) if status.is_promoted() => "promoted".to_owned(),
+        Some(_) if status.is_promoted() => state_name(status).to_owned(),
         Some(_) => format!("promoting, {}", status.state),
+    }
+}
+
+fn state_name(status: &MirrorStatus) -> &'static str {
+    if !status.is_promoted() {
+        status.state.name()
+    } else if status.deleted().is_empty() {
+        "promoted"
+    } else {
+        "ended"
     }
 }
 
@@ -88,7 +101,7 @@ fn to_json(status: &MirrorStatus) -> Value {
     let streams = status.streams.iter().map(|(name, role)| json!({ "name": name, "role": role.name() }));
     json!({
         "name": status.resource.name,
-        "state": if status.is_promoted() { "promoted" } else { status.state.name() },
+        "state": state_name(status),
         "reason": status.state.reason(),
         "promoting": status.spec.promotion.is_some() && !status.is_promoted(),
         "lag_seconds": status.lag().map(|lag| lag.as_secs_f64()),
