@@ -77,6 +77,13 @@ impl MirrorStatus {
         self.streams.iter().filter(is_pending).map(|(name, _)| name).collect()
     }
 
+    /// The promotion's streams that take writes.
+    pub fn promoted(&self) -> Vec<&String> {
+        let Some(promotion) = &self.spec.promotion else { return Vec::new() };
+        let writable = self.streams.iter().filter(|(_, role)| **role == StreamRole::Writable).map(|(name, _)| name);
+        writable.filter(|name| promotion.terms.contains_key(name.rsplit('/').next().unwrap_or_default())).collect()
+    }
+
     /// The promotion's streams that no longer exist here, without their namespace. The mirror does not copy them again.
     pub fn deleted(&self) -> Vec<&str> {
         let existing = BTreeSet::from_iter(self.streams.keys().filter_map(|name| name.rsplit('/').next()));

@@ -84,6 +84,10 @@ def test_a_forced_promotion_says_how_far_each_shard_is_and_uses_new_numbers(seco
         assert last.timestamp() - 5 <= shard["complete_ms"] / 1_000 <= first_lost.timestamp()
 
     write(mirror, range(5_000, 6_000))
+    repeated = second.json("mirror", "promote", "dr", "--force")["shards"]
+    assert [shard["shard"] for shard in repeated] == mirrored
+    for shard, before in zip(repeated, report["shards"]):
+        assert shard["records"] == before["records"] and shard["complete_ms"] <= before["complete_ms"]
     assert not set(open_shards(mirror)) & {shard.id for shard in orders.shards()}
     at_source = {row["sequence_number"]: row for row in contents(orders)}
     assert [row for row in contents(mirror) if at_source.get(row["sequence_number"], row) != row] == []

@@ -14,7 +14,7 @@ use braid_env::time::wall_ms;
 use braid_mirror::{Site, promote_by_force};
 use braid_pipeline::{Mirror, MirrorProgress, Promotion, Spec};
 use braid_stream::ShardState;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::failure;
@@ -36,7 +36,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// is lost, and the source can then mirror this site without a copy.
 ///
 /// With --force, the source is not needed. Its records that were not copied are lost here. The mirrored shards close,
-/// and new ones continue them. Stop all writers to the source first: it is not fenced.
+/// and new ones continue them. Stop all writers to the source first: it is not fenced. Repeat the command to see again
+/// up to when each shard is complete.
 ///
 /// Examples:
 ///   braid mirror promote dr
@@ -71,11 +72,14 @@ pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<()
                 return Err(Failure::new(Exit::Refused, format!("stream {name} takes writes already")));
             }
         }
-        return force_streams(admin, &stream, &MirrorProgress::default()).await;
+        return force_streams(admin, &Vec::from_iter(&stream), &[], &MirrorProgress::default()).await;
     };
     let mut status = fetch(admin, &name).await?;
     if status.is_promoted() {
         check_writable(admin, &status, false).await?;
+        if status.spec.promotion.as_ref().is_some_and(|promotion| promotion.forced) {
+            return force_streams(admin, &[], &status.promoted(), &status.progress).await;
+        }
         let json = json!({ "name": name, "promoted": true, "changed": false });
         return Ok(print_result(admin.format, &format!("Mirror {name} is promoted already."), json)?);
     }
@@ -91,8 +95,7 @@ pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<()
     admin.replace(&status.resource, &spec, Secrets::new()).await?;
     if force {
         let status = fetch(admin, &name).await?;
-        let streams = Vec::from_iter(status.unpromoted().into_iter().cloned());
-        return force_streams(admin, &streams, &status.progress).await;
+        return force_streams(admin, &status.unpromoted(), &status.promoted(), &status.progress).await;
     }
 
     note(
@@ -251,13 +254,40 @@ async fn until_promoted(admin: &Admin, name: &str) -> Result<MirrorStatus, Failu
     }
 }
 
-/// `progress` is the worker's last report.
-async fn force_streams(admin: &Admin, streams: &[String], progress: &MirrorProgress) -> Result<(), Failure> {
-    let readers_ahead = &progress.readers_ahead;
+/// Promotes the `pending` streams, and prints their shards with those of the `promoted` ones. `progress` is the worker's last report.
+async fn force_streams(
+    admin: &Admin,
+    pending: &[&String],
+    promoted: &[&String],
+    progress: &MirrorProgress,
+) -> Result<(), Failure> {
     // The worker drops a stream that its pattern no longer finds, and its report says nothing about that one.
-    let reported_ms = (progress.streams as usize >= streams.len()).then_some(progress.complete_ms);
-    let promoted = try_join_all(streams.iter().map(|stream| force_stream(admin, stream, reported_ms)));
-    let closed = Vec::from_iter(waiting("closing the mirrored shards".into(), promoted).await?.into_iter().flatten());
+    let reported_ms = (progress.streams as usize >= pending.len() + promoted.len()).then_some(progress.complete_ms);
+    let forced = join_all(pending.iter().map(|stream| force_stream(admin, stream, reported_ms)));
+    let mut results = waiting("closing the mirrored shards".into(), forced).await;
+    // A promoted stream no longer shows whether the report is about it.
+    results.extend(join_all(promoted.iter().map(|stream| closed_shards(admin, stream, None))).await);
+
+    let mut closed = Vec::new();
+    let mut outcome = Ok(());
+    for result in results {
+        match result {
+            Ok(shards) => closed.extend(shards),
+            Err(error) => outcome = outcome.and(Err(error)),
+        }
+    }
+    if outcome.is_ok() || !closed.is_empty() {
+        print_closed(admin, closed, &progress.readers_ahead, outcome.is_ok())?;
+    }
+    outcome
+}
+
+fn print_closed(
+    admin: &Admin,
+    closed: Vec<ClosedShard>,
+    readers_ahead: &[String],
+    is_done: bool,
+) -> Result<(), Failure> {
     if admin.format == Format::Json {
         let shard_json = |closed: &ClosedShard| {
             let ClosedShard { stream, shard, records, complete_ms } = closed;
@@ -265,7 +295,7 @@ async fn force_streams(admin: &Admin, streams: &[String], progress: &MirrorProgr
         };
         let shards = Vec::from_iter(closed.iter().map(shard_json));
         return Ok(print_json(
-            &json!({ "promoted": true, "forced": true, "shards": shards, "readers_ahead": readers_ahead }),
+            &json!({ "promoted": is_done, "forced": true, "shards": shards, "readers_ahead": readers_ahead }),
         )?);
     }
     let mut rows = table(&["stream", "shard", "records", "complete up to"]);
@@ -289,7 +319,13 @@ async fn force_stream(admin: &Admin, stream: &str, reported_ms: Option<u64>) -> 
     // A report from before the copy existed is not about it.
     let mirror = site.describe().await.map_err(failure)?.mirror;
     let reported_ms = reported_ms.filter(|ms| mirror.is_some_and(|mirror| mirror.since_ms <= *ms));
-    let promoted = promote_by_force(&site).await.map_err(failure)?;
+    promote_by_force(&site).await.map_err(failure)?;
+    closed_shards(admin, stream, reported_ms).await
+}
+
+async fn closed_shards(admin: &Admin, stream: &str, reported_ms: Option<u64>) -> Result<Vec<ClosedShard>, Failure> {
+    let site = Site::new(&admin.client, stream);
+    let promoted = site.describe().await.map_err(failure)?;
     let ends = site.ends(&promoted).await.map_err(failure)?;
     let is_mirrored = |index: &u32| *index < promoted.first_own_shard;
     let mut closed = Vec::new();
