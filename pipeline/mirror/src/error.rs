@@ -44,8 +44,7 @@ pub enum MirrorError {
     )]
     Diverged { shard: u32, why: &'static str },
     #[error(
-        "gap: the source no longer has the records of {} at offsets {from} to {}. To continue after them, and give up that \
-         shard's earlier records here: `braid mirror resolve --accept-gap`",
+        "gap: the source no longer has the records of {} at offsets {from} to {}",
         ShardId::name_of(*shard),
         to.0 - 1
     )]

@@ -251,7 +251,8 @@ def test_a_source_that_was_trimmed_past_the_position_names_the_gap(first, second
     write(orders, range(200, 300))
     orders.update(retention=later_retention)
     second.run("mirror", "resume", "dr", "--no-wait")
-    assert "offsets 100 to 199" in second.wait_until_stopped("mirror", "dr", "gap:")
+    status = second.wait_until_stopped("mirror", "dr", "gap:")
+    assert "offsets 100 to 199" in status and "`braid mirror resolve dr --accept-gap`" in status
     assert not set(stored(mirror)) - set(range(100))
 
     second.run("mirror", "resolve", "dr", "--accept-gap")

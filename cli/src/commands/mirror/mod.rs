@@ -59,11 +59,14 @@ pub enum Command {
     Fence(fence::Args),
     /// Continue after records that the source no longer has
     ///
+    /// This accepts the loss of any record that has arrived so far, in all of the mirror's streams, also in those that are
+    /// added later. The status shows only one gap, and the mirror does not report the others.
+    ///
     /// Offsets have no gaps, so each shard that lacks records gives up its earlier ones here.
     Resolve {
         #[command(flatten)]
         change: Change,
-        /// Accept the gap that the mirror reports
+        /// Accept every gap among the records that have arrived so far
         #[arg(long, required = true)]
         accept_gap: bool,
     },

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use braid_client::{Client, ShardLease};
 use braid_env::time::{unix_ms, wall_ms};
-use braid_mirror::{MemoryShare, Options, Side, Site, Status, StreamCopy};
+use braid_mirror::{MemoryShare, MirrorError, Options, Side, Site, Status, StreamCopy};
 use braid_pipeline::limits::MIRROR_STREAMS_MAX;
 use braid_pipeline::{Counts, Message, Mirror, MirrorProgress, Progress};
 use metrics::{Gauge, gauge};
@@ -98,7 +98,11 @@ impl<'a> MirrorRunner<'a> {
         let source = self.source.client().await?;
         let copies = Copies::new(self.candidate);
         for stream in self.select_streams(source, &copies).await? {
-            self.copy_of(source, &stream, &copies).await?.check().await.map_err(|error| problem(&stream, &error))?;
+            self.copy_of(source, &stream, &copies)
+                .await?
+                .check()
+                .await
+                .map_err(|error| self.problem(&stream, &error))?;
         }
         Ok(())
     }
@@ -171,7 +175,8 @@ impl<'a> MirrorRunner<'a> {
 
     /// A pattern leaves out the streams of the source's resources, and its mirrors of streams here.
     async fn is_original(&self, source: &Client, stream: &str) -> Result<bool, Stall> {
-        let found = Site::new(source, stream).on(Side::Source).find().await.map_err(|error| problem(stream, &error))?;
+        let found =
+            Site::new(source, stream).on(Side::Source).find().await.map_err(|error| self.problem(stream, &error))?;
         let Some(found) = found.filter(|found| !found.is_managed) else { return Ok(false) };
         let Some(upstream) = found.mirror.and_then(|mirror| mirror.source) else { return Ok(true) };
         Ok(self.own_cluster().await? != Some(upstream.cluster.to_string()))
@@ -204,6 +209,17 @@ impl<'a> MirrorRunner<'a> {
         }
     }
 
+    fn problem(&self, stream: &str, error: &MirrorError) -> Stall {
+        if !matches!(error, MirrorError::Gap { .. }) {
+            return Stall(format!("stream {stream}: {error}"));
+        }
+        Stall(format!(
+            "stream {stream}: {error}. To continue after this and every other gap so far, and give up those shards' earlier \
+             records here: `braid mirror resolve {} --accept-gap`",
+            self.candidate.resource.name
+        ))
+    }
+
     async fn report(
         &self,
         lease: &ShardLease,
@@ -217,7 +233,7 @@ impl<'a> MirrorRunner<'a> {
         loop {
             let (statuses, records, listed_ms) = copies.take_statuses();
             health.count(Counts { delivered: records, ..Counts::default() });
-            match statuses.iter().find_map(|(stream, status)| Some(problem(stream, status.problem.as_ref()?))) {
+            match statuses.iter().find_map(|(stream, status)| Some(self.problem(stream, status.problem.as_ref()?))) {
                 Some(stall) => health.stall(Part::Maintenance, &stall),
                 None => health.clear(Part::Maintenance),
             }
@@ -310,10 +326,6 @@ fn summarize(
         progress.readers_ahead = readers.take(READERS_AHEAD_MAX).collect();
     }
     progress
-}
-
-fn problem(stream: &str, error: &braid_mirror::MirrorError) -> Stall {
-    Stall(format!("stream {stream}: {error}"))
 }
 
 impl Drop for Running {
