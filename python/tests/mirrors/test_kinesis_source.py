@@ -30,7 +30,7 @@ def put(client, numbers):
 
 
 def put_aggregates(client, numbers):
-    """As the KPL does: an aggregate has records of one of the two shards, the key "a", and its first record's hash key."""
+    """As the KPL does: an aggregate has one shard's records, the key "a", and its first record's hash key."""
 
     def hash_key(key):
         return int.from_bytes(hashlib.md5(key.encode()).digest(), "big")
