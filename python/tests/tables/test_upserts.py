@@ -53,6 +53,37 @@ def test_postgres_keeps_the_newest_across_shards_and_a_reset(cli, stream, wareho
         cli("delivery", "reset", "items", "--to=trim-horizon", "--yes")
 
 
+@pytest.mark.parametrize(
+    ("key_type", "old", "new"),
+    [
+        ("jsonb", {"a": [2]}, {"a": [2.0]}),
+        ("numeric[]", ["1.5"], ["1.50"]),
+        ("numrange", "[1.0,2)", "[1,2.00)"),
+        ("interval", "1 day", "24 hours"),
+        ("citext[]", ["A"], ["a"]),
+        ("bpchar[]", ["a "], ["a"]),
+    ],
+)
+def test_equal_keys_share_a_version(cli, stream, warehouse, key_type, old, new):
+    """The changes arrive in another order than the source's, as they may from two shards."""
+
+    def change(number, op, **images):
+        return {"op": op, **images, "source": {"schema": "public", "table": "tags", "number": number}}
+
+    warehouse(f"CREATE EXTENSION citext; CREATE TABLE tags (id {key_type} PRIMARY KEY, n int)")
+    copy(cli, stream, warehouse, "tags", "--upsert=id")
+    changes = [
+        change(2, "c", after={"id": old, "n": 1}),
+        change(4, "c", after={"id": new, "n": 2}),
+        change(3, "d", before={"id": old}),
+        change(1, "t"),
+    ]
+    for count, record in enumerate(changes, 1):
+        put(stream, [record])
+        expect_processed(cli, "tags", count)
+    assert warehouse("SELECT n FROM tags") == "2"
+
+
 def test_a_table_is_made_from_the_streams_schema(cli, stream, warehouse):
     cli("schema", "set", stream.name, "--format=csv", "id bigint, price decimal(6,2), sold timestamp")
     put(stream, ["1,2.50,2026-01-01T00:00:00Z\n1,3.50,2026-01-02T00:00:00Z"])

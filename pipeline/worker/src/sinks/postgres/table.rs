@@ -104,7 +104,8 @@ impl Column {
 
     /// Whether equal values can differ as text, as 1.0 and 1.00 do.
     pub fn has_spellings(&self) -> bool {
-        self.is_citext() || self.base_type_name == "numeric"
+        self.is_citext()
+            || matches!(self.base_type_name.as_str(), "numeric" | "jsonb" | "interval" | "numrange" | "nummultirange")
     }
 
     fn from_row(row: &tokio_postgres::Row) -> Column {

@@ -3,6 +3,7 @@
 //! Invariant: a delivery has one such transaction at a time, so a version that it has read stays current. Locks on rows would not
 //! do: a truncation concerns all shards, and two shards may have the same key.
 
+mod key;
 mod line;
 mod order;
 mod register;
@@ -23,7 +24,6 @@ use super::locks::{hash, lock_key};
 use super::pool::Session;
 use super::sink::PostgresSink;
 use super::table::{Table, quote};
-use super::value::Kind;
 use crate::batch::{Rejection, Row};
 use crate::change::Operation;
 use crate::stall::Stall;
@@ -162,10 +162,12 @@ impl<'a> Upserter<'a> {
         if version <= stored.as_str() {
             return Ok(stored);
         }
-        let key = self.key_text(|index| format!("target.{}", self.name(index)));
+        let spellings = self.key_spellings(|index| format!("target.{}", self.name(index)));
+        let is_absent = |key: &String| format!("NOT EXISTS (SELECT 1 {own} AND stored.key = {key})");
+        let has_no_version = Vec::from_iter(spellings.iter().map(is_absent)).join(" AND ");
         let statements = format!(
             "DELETE {own} AND version < '{version}';
-             DELETE FROM {} AS target WHERE NOT EXISTS (SELECT 1 {own} AND stored.key = {key});
+             DELETE FROM {} AS target WHERE {has_no_version};
              INSERT INTO {versions} VALUES ({delivery}, '[]', '{version}')",
             self.table.name
         );
@@ -174,7 +176,7 @@ impl<'a> Upserter<'a> {
 
     async fn try_apply(&self, lines: &[Line]) -> Result<Option<Refusal>, Error> {
         let blames = |error: &&DbError| match *error.code() {
-            // From a trigger; and from equal keys that `key_text` spells differently, such as two intervals.
+            // From a trigger; and from equal keys that have two spellings, such as arrays of intervals.
             SqlState::RAISE_EXCEPTION | SqlState::CARDINALITY_VIOLATION => true,
             // From the input function of a type such as tsvector.
             SqlState::SYNTAX_ERROR => error.position().is_none() && error.where_().is_none(),
@@ -186,13 +188,12 @@ impl<'a> Upserter<'a> {
     }
 
     async fn apply(&self, lines: &[Line]) -> Result<Option<Refusal>, Error> {
-        let (Upserter { versions, delivery, .. }, key) = (self, self.key_text(|index| self.value(index)));
-        // The limit keeps the planner from scanning all versions, as it would by the statistics of a new table.
+        let spellings = self.key_spellings(|index| self.value(index));
         let select = format!(
-            "SELECT {key}, version, older_columns FROM {} LEFT JOIN LATERAL
-                (SELECT * FROM {versions} WHERE delivery = {delivery} AND key = {key} LIMIT 1) AS stored ON true
-             ORDER BY ordinality",
-            unnest(&self.key)
+            "SELECT {}, version, older_columns FROM {} LEFT JOIN LATERAL ({}) AS stored ON true ORDER BY ordinality",
+            spellings[0],
+            unnest(&self.key),
+            self.select_version(&spellings)
         );
         let mut registers = BTreeMap::new();
         for (stored, line) in self.query(&select, arrays(&self.key, &Vec::from_iter(lines))).await?.iter().zip(lines) {
@@ -292,19 +293,18 @@ impl<'a> Upserter<'a> {
         self.session.client().query_typed(statement, &typed).await
     }
 
-    /// The server spells the key, so that `1` and `"1"` are the same, as are two forms of a time or a UUID.
-    fn key_text(&self, value: impl Fn(usize) -> String) -> String {
-        let normalized = |index: usize| match &self.table.columns[index] {
-            column if column.is_array => value(index),
-            column if matches!(column.kind, Kind::Timestamp { zoned: true, .. }) => {
-                format!("{} AT TIME ZONE 'UTC'", value(index))
-            }
-            column if column.base_type_name == "numeric" => format!("trim_scale({})", value(index)),
-            column if column.base_type_name == "bpchar" => format!("{}::text", value(index)),
-            column if column.is_citext() => format!("lower({}::text)", value(index)),
-            _ => value(index),
-        };
-        format!("jsonb_build_array({})::text COLLATE \"default\"", join(&self.key, ", ", normalized))
+    /// The query for the newest row in `versions` with one of these keys.
+    fn select_version(&self, spellings: &[String]) -> String {
+        let Upserter { versions, delivery, .. } = self;
+        // The limit keeps the planner from scanning all versions, as it would by the statistics of a new table.
+        let select =
+            |key: &String| format!("(SELECT * FROM {versions} WHERE delivery = {delivery} AND key = {key} LIMIT 1)");
+        let union = Vec::from_iter(spellings.iter().map(select)).join(" UNION ALL ");
+        if spellings.len() == 1 { union } else { format!("{union} ORDER BY version DESC LIMIT 1") }
+    }
+
+    fn key_spellings(&self, value: impl Fn(usize) -> String) -> Vec<String> {
+        key::spellings(&Vec::from_iter(self.key.iter().map(|index| (&self.table.columns[*index], value(*index)))))
     }
 
     fn value(&self, column: usize) -> String {
