@@ -66,7 +66,12 @@ impl SourceState {
         for changed in &leased.tables {
             tables.iter_mut().filter(|table| table.name == changed.name).for_each(|table| table.clone_from(changed));
         }
-        SourceProgress { tables, verification: base.verification.clone(), ..leased }
+        SourceProgress {
+            tables,
+            verification: base.verification.clone(),
+            excluded_aliases: base.excluded_aliases.clone(),
+            ..leased
+        }
     }
 }
 
@@ -74,12 +79,19 @@ impl SourceProgress {
     /// The part of this checkpoint that a lease needs beside `base`. `None` if it takes a new base.
     pub fn changes_since(&self, base: &SourceProgress) -> Option<SourceProgress> {
         let has_same_tables = self.tables.iter().map(|table| table.name).eq(base.tables.iter().map(|table| table.name));
-        if !has_same_tables || self.verification != base.verification {
+        if !has_same_tables || self.verification != base.verification || self.excluded_aliases != base.excluded_aliases
+        {
             return None;
         }
         let changed = self.tables.iter().zip(&base.tables).filter(|(table, before)| table != before);
         let tables = changed.map(|(table, _)| table.clone()).collect();
-        Some(SourceProgress { base: base.base, tables, verification: None, ..self.clone() })
+        Some(SourceProgress {
+            base: base.base,
+            tables,
+            verification: None,
+            excluded_aliases: Vec::new(),
+            ..self.clone()
+        })
     }
 
     pub fn snapshots_left(&self) -> usize {

@@ -110,6 +110,24 @@ def test_a_renamed_excluded_column_stays_out_of_tables_that_wait_or_copy_it(cli,
         expect_waiting(cli, "source", "shop", f"--exclude-column public.{table}.code")
 
 
+@pytest.mark.parametrize("name", ["pin", "code"])
+def test_an_exclusion_outlasts_its_table(cli, stream, shop, warehouse, workers, name):
+    shop(USERS)
+    copy_database(cli, shop, stream, warehouse, "--exclude-column=users.pin", "--copy-drops")
+    wait_for("it has the table", lambda: column_types(warehouse, "users"))
+    if name != "pin":
+        shop(f"ALTER TABLE users RENAME pin TO {name}")
+    shop("CREATE TABLE backup (LIKE users INCLUDING ALL); INSERT INTO backup TABLE users")
+    expect_waiting(cli, "source", "shop", f"--exclude-column public.backup.{name}")
+    shop("DROP TABLE users")
+    expect(lambda: column_types(warehouse, "users"), None)
+    workers.stop()
+    shop("CREATE TABLE restored (LIKE backup INCLUDING ALL); INSERT INTO restored TABLE backup")
+    workers.add()
+    expect_waiting(cli, "source", "shop", f"--exclude-column public.restored.{name}")
+    assert "hush" not in json.dumps(events(stream, 1))
+
+
 def test_a_new_table_with_an_excluded_name_waits_for_a_decision(cli, stream, shop, warehouse):
     shop(DAYS)
     copy_database(cli, shop, stream, warehouse, "--exclude-column=days.pin")

@@ -74,6 +74,18 @@ fn a_lease_has_only_the_tables_that_differ_from_its_base() {
 }
 
 #[test]
+fn only_the_base_has_the_aliases_of_excluded_columns() {
+    let base = SourceProgress { excluded_aliases: vec!["a".into()], ..SourceProgress::default() };
+    assert_eq!(base.encode_to_vec(), b"\xca\x01\x01a");
+    assert_eq!(base.changes_since(&SourceProgress::default()), None);
+    let leased = base.changes_since(&base).unwrap();
+    assert!(leased.excluded_aliases.is_empty());
+    let mut state = SourceState::default();
+    state.base = Some(base.clone());
+    assert_eq!(state.checkpoint(leased), base);
+}
+
+#[test]
 fn specs_keep_their_bytes() {
     let source = Source {
         tracking: Some(Tracking { whole_rows: true }),

@@ -220,8 +220,16 @@ impl<'a> Capture<'a> {
         warn!("as an operator has decided, the slot is replaced: {}", lost(reason));
         Slot::evict(&mut self.sql, &self.runner.slot).await?;
         Slot::remove(&mut self.sql, &self.runner.slot).await?;
-        let SourceProgress { counts, tables, reserved_number, resolved_version, base, verification, .. } =
-            std::mem::take(&mut self.output.front);
+        let SourceProgress {
+            counts,
+            tables,
+            reserved_number,
+            resolved_version,
+            base,
+            verification,
+            excluded_aliases,
+            ..
+        } = std::mem::take(&mut self.output.front);
         self.output.front = SourceProgress {
             counts,
             tables,
@@ -229,6 +237,7 @@ impl<'a> Capture<'a> {
             resolved_version,
             base,
             verification,
+            excluded_aliases,
             ..Default::default()
         };
         self.output.drain().await
@@ -281,8 +290,13 @@ impl<'a> Capture<'a> {
         let SourceRunner { spec, selection, exclusions, .. } = self.runner;
         let server = &self.server;
         let catalog = &self.catalog[..];
-        let known = &self.output.front.tables[..];
-        Planner { spec, selection, exclusions, server, catalog, known, replaces_rows: self.replaces_rows }.plan()
+        let front = &self.output.front;
+        let known = &front.tables[..];
+        let excluded_aliases = &front.excluded_aliases[..];
+        let is_first = known.is_empty() && front.reserved_number == 0;
+        let replaces_rows = self.replaces_rows;
+        Planner { spec, selection, exclusions, server, catalog, known, excluded_aliases, is_first, replaces_rows }
+            .plan()
     }
 
     /// Gives the worker's own publication, and then the checkpoint, the spec's tables. Only between two transactions.
@@ -300,7 +314,9 @@ impl<'a> Capture<'a> {
         if !statements.is_empty() {
             self.read_catalog().await?;
         }
-        self.output.front.tables = self.plan().entries;
+        let plan = self.plan();
+        self.output.front.tables = plan.entries;
+        self.output.front.excluded_aliases = plan.excluded_aliases;
         Ok(())
     }
 
@@ -350,7 +366,9 @@ impl<'a> Capture<'a> {
         let publication = Publication::read(&mut self.sql, self.runner.publication()).await?;
         self.verify_publication(&publication)?;
         let plan = self.plan();
-        let needs_update = plan.entries != self.output.front.tables || !self.publication_changes(&plan).is_empty();
+        let front = &self.output.front;
+        let is_outdated = plan.entries != front.tables || plan.excluded_aliases != front.excluded_aliases;
+        let needs_update = is_outdated || !self.publication_changes(&plan).is_empty();
         self.is_due = needs_update || self.needs_synchronization();
         // A table whose problem is fixed is not being read before its update.
         if !needs_update || !plan.problems.is_empty() {

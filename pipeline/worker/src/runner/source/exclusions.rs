@@ -44,12 +44,26 @@ impl Exclusions {
         Ok(is_taken_back || applied != Some(own.len()))
     }
 
+    /// The names that excluded columns have had, beside those in the spec: the `stored` ones, and new ones among the `current`.
+    /// A backup of a table may appear long after its drop, so they last until a user takes all exclusions back.
+    pub fn aliases(&self, stored: &[String], current: Vec<ColumnName>) -> Vec<ColumnName> {
+        let mut aliases: Vec<ColumnName> = Vec::new();
+        if self.0.is_empty() {
+            return aliases;
+        }
+        for name in stored.iter().flat_map(|text| ColumnName::parse(text)).chain(current) {
+            if self.0.iter().chain(&aliases).all(|known| known.column != name.column) {
+                aliases.push(name);
+            }
+        }
+        aliases
+    }
+
     /// A new table may have another one's rows, as a detached partition or a backup does.
-    /// `current` has the names that the excluded columns have today.
-    pub fn check_namesakes(&self, tracked: &TrackedTable, table: &Table, current: &[ColumnName]) -> Result<(), String> {
+    pub fn check_namesakes(&self, tracked: &TrackedTable, table: &Table, aliases: &[ColumnName]) -> Result<(), String> {
         let included = table.attributes.iter().filter(|attribute| !tracked.excluded.contains(&attribute.number));
         for attribute in included {
-            if let Some(excluded) = self.0.iter().chain(current).find(|excluded| excluded.column == attribute.name) {
+            if let Some(excluded) = self.0.iter().chain(aliases).find(|excluded| excluded.column == attribute.name) {
                 let namesake = ColumnName { table: table.name(), column: attribute.name.clone() };
                 return Err(format!(
                     "{namesake} may have the values of the excluded {excluded}: \

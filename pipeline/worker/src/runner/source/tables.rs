@@ -21,6 +21,10 @@ pub struct Planner<'a> {
     pub catalog: &'a [Table],
     /// From the checkpoint.
     pub known: &'a [SourceTable],
+    /// From the checkpoint.
+    pub excluded_aliases: &'a [String],
+    /// The source has no table, and has sent no record. So the tables that it finds are those that the user has meant.
+    pub is_first: bool,
     /// The stream may have rows of an earlier source, which the first snapshots must replace.
     pub replaces_rows: bool,
 }
@@ -29,6 +33,8 @@ pub struct Planner<'a> {
 pub struct Plan {
     /// For the checkpoint.
     pub entries: Vec<SourceTable>,
+    /// For the checkpoint.
+    pub excluded_aliases: Vec<String>,
     /// The tables that get an entry once the worker's own publication has them.
     pub unpublished: BTreeSet<u32>,
     pub problems: Vec<Problem>,
@@ -45,7 +51,8 @@ pub struct Problem {
 
 impl Planner<'_> {
     pub fn plan(&self) -> Plan {
-        let mut plan = Plan::default();
+        let excluded_aliases = self.aliases().iter().map(ToString::to_string).collect();
+        let mut plan = Plan { excluded_aliases, ..Plan::default() };
         for name in self.names() {
             let name_hash = hash(&name.to_string());
             let known = self.known.iter().find(|entry| entry.name == name_hash);
@@ -111,8 +118,7 @@ impl Planner<'_> {
         let former = self.former(known, table);
         let tracked = entry.tracked.get_or_insert_with(|| new_tracked(name, former));
         let was_read = tracked.shape.is_some();
-        let is_unexpected =
-            former.is_none() && !self.known.is_empty() && self.selection.names().all(|named| named != *name);
+        let is_unexpected = former.is_none() && !self.is_first && self.selection.names().all(|named| named != *name);
         match table.map(|table| self.exclude(tracked, table, is_unexpected)) {
             Some(Err(problem)) => {
                 plan.report(name, Some(problem));
@@ -159,16 +165,20 @@ impl Planner<'_> {
     fn exclude(&self, tracked: &mut TrackedTable, table: &Table, is_unexpected: bool) -> Result<bool, String> {
         let has_changed = self.exclusions.apply(tracked, table)?;
         if is_unexpected {
-            self.exclusions.check_namesakes(tracked, table, &self.excluded_columns())?;
+            self.exclusions.check_namesakes(tracked, table, &self.aliases())?;
         }
         Ok(has_changed)
+    }
+
+    fn aliases(&self) -> Vec<ColumnName> {
+        self.exclusions.aliases(self.excluded_aliases, self.excluded_columns())
     }
 
     /// The excluded columns of the known tables, under today's names.
     fn excluded_columns(&self) -> Vec<ColumnName> {
         let mut columns = Vec::new();
         for entry in self.known {
-            let Some(tracked) = &entry.tracked else { continue };
+            let Some(tracked) = entry.tracked.as_ref().filter(|tracked| !tracked.excluded.is_empty()) else { continue };
             let Some(table) = self.catalog.iter().find(|table| table.oid == entry.oid) else { continue };
             for attribute in tracked.excluded.iter().filter_map(|number| table.attribute(*number)) {
                 columns.push(ColumnName { table: table.name(), column: attribute.name.clone() });
