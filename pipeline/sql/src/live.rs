@@ -18,7 +18,7 @@ use braid_env::time::unix_ms;
 use crate::projection::Projection;
 use crate::relation::{self, Relation};
 use crate::scan::{Cursor, Progress, Scan, Source};
-use crate::spool::Contents;
+use crate::spool::{Contents, Field};
 use crate::statement::{explain, start};
 use crate::table::{Report, Table};
 use crate::{Error, Rows, pitfalls, rows};
@@ -283,13 +283,13 @@ impl Followed {
         self.segments.back_mut().expect("there is one")
     }
 
-    /// Takes the types from the segments. A field that they lack keeps its type, so that its charts don't fail.
+    /// Takes the types from the segments. A field without a value in them keeps its type, so that its charts don't fail.
     fn infer_types(&mut self) -> Result<(), Error> {
         let mut earlier = std::mem::take(&mut self.table.contents).without_counts();
         for segment in &self.segments {
             self.table.contents.merge(segment.contents.clone())?;
         }
-        earlier.fields.retain(|name, _| !self.table.contents.fields.contains_key(name));
+        earlier.fields.retain(|name, _| !self.table.contents.fields.get(name).is_some_and(Field::has_values));
         self.table.contents.merge(earlier)
     }
 }
@@ -311,7 +311,6 @@ mod tests {
     use braid_schema::shape::FieldBudget;
 
     use super::*;
-    use crate::spool::Field;
 
     const RANGE: Duration = Duration::from_secs(60);
 
@@ -322,8 +321,9 @@ mod tests {
             contents.records += 1;
             let field: &mut Field = contents.fields.entry("temp".to_owned()).or_default();
             field.key = Some(".temp".to_owned());
-            let kind = field.shape.observe(value, &mut FieldBudget::default()).unwrap().unwrap();
-            field.kinds[kind as usize].records += 1;
+            if let Some(kind) = field.shape.observe(value, &mut FieldBudget::default()).unwrap() {
+                field.kinds[kind as usize].records += 1;
+            }
         }
         contents
     }
@@ -347,6 +347,18 @@ mod tests {
         assert_eq!(stream.table.report().records, 0);
         assert_eq!(refresh(&mut stream, 171_000, &["9", "35"]), "BIGINT");
         assert_eq!(stream.table.report().records, 2);
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn a_field_with_only_nulls_keeps_its_type_and_loses_its_mismatches() {
+        let directory = std::env::temp_dir().join(format!("braid-live-nulls-{}", std::process::id()));
+        let mut stream = Followed::new("sensors", directory.clone()).unwrap();
+        assert_eq!(refresh(&mut stream, 100_000, &["9", "35", r#""n/a""#]), "BIGINT");
+        assert_eq!(stream.table.report().warnings.len(), 1);
+        assert_eq!(refresh(&mut stream, 120_000, &["null"]), "BIGINT");
+        assert_eq!(refresh(&mut stream, 170_000, &["null"]), "BIGINT");
+        assert!(stream.table.report().warnings.is_empty());
         fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -139,6 +139,22 @@ pub struct Field {
     last_record: u64,
 }
 
+impl Field {
+    /// Whether a record has had a readable value other than null.
+    pub fn has_values(&self) -> bool {
+        self.kinds.iter().any(|tally| tally.records > 0)
+    }
+
+    /// Forgets the values that don't fit its type.
+    fn forget_misfits(&mut self) {
+        self.unreadable = Tally::default();
+        self.non_finite = Tally::default();
+        if let Some((_, Some(only))) = self.shape.column_type(self.kinds.map(|tally| tally.records)) {
+            self.kinds = Kind::ALL.map(|kind| if kind == only { self.kinds[kind as usize] } else { Tally::default() });
+        }
+    }
+}
+
 /// What some records of a stream held.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
@@ -179,7 +195,7 @@ impl Contents {
 
     /// Keeps only the types.
     pub fn without_counts(mut self) -> Contents {
-        self.fields.values_mut().for_each(|field| (field.unreadable, field.non_finite) = Default::default());
+        self.fields.values_mut().for_each(Field::forget_misfits);
         Contents { fields: self.fields, ..Contents::default() }
     }
 
