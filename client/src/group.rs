@@ -213,12 +213,15 @@ impl GroupConsumer {
             shared: shared.clone(),
             out,
         };
+        // The application can't poll while it waits here, so this time must not count against `max_poll_interval`.
+        let polling = shared.begin_poll();
         let mut joining = Joining::new(&worker.member.client);
         let next = loop {
             if let Some(next) = joining.attempt(worker.beat()).await? {
                 break next;
             }
         };
+        drop(polling);
         let of = (group.to_owned(), worker.member.stream.clone());
         let worker = task::spawn(worker.run(woken, next));
         Ok(GroupConsumer {

@@ -146,6 +146,16 @@ async fn joining_is_retried_until_the_call_timeout() {
 }
 
 #[tokio::test]
+async fn the_time_to_join_is_no_time_between_polls() {
+    let cluster = start(1).await;
+    let options = GroupOptions::default().session(Duration::from_secs(1));
+    let stream = client(&cluster).await.stream(STREAM);
+    let member = after_an_outage(&cluster, stream.group("billing", options)).await.unwrap();
+    assert_eq!(cluster.state().group.since_poll_ms, 0);
+    member.leave().await;
+}
+
+#[tokio::test]
 async fn a_commit_without_a_response_times_out_and_can_be_repeated() {
     let cluster = start(1).await;
     let mut options = ClientOptions::default();
