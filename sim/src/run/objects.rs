@@ -182,41 +182,57 @@ impl Run {
         require_none(inspect::tiered(&self.world, &alive).await)
     }
 
-    /// One or two replicas have zeroes instead of records, or one has flipped bits, or wrong records that match all of its
-    /// checksums. Then tiering begins, and must evict no object with any of these.
+    /// One or two replicas have zeroes instead of records, or one has flipped bits. Then tiering begins, and must upload neither.
     pub(super) async fn tier_erased_records(&self, rng: &mut Rng) -> Checked {
         let alive = self.director.alive();
         let Some(before) = self.read_all().await else { return Ok(()) };
         let groups = inspect::data_groups(&self.world, &alive);
-        let victim = *rng.pick(&alive).expect("some nodes are alive");
-        let garbles = self.level() >= Level::PROOFS && rng.chance(400);
-        self.heard.excuse(Mark::ReplicasAgree);
         for &group in &groups {
-            if garbles {
-                self.director.garble(victim, group).await;
-            } else if rng.chance(500) {
+            if rng.chance(500) {
                 self.erase(group, 0..usize::MAX, rng).await;
             } else {
-                self.director.corrupt_segments(victim, group);
+                self.heard.excuse(Mark::ReplicasAgree);
+                self.director.corrupt_segments(*rng.pick(&alive).expect("some nodes are alive"), group);
             }
         }
-        if garbles {
-            self.rebuild_indexes().await?;
-        }
-        self.restart_with_object_store().await?;
-        require_none(inspect::tiered(&self.world, &alive).await)?;
-        self.await_two_rounds().await;
-        if garbles {
-            self.do_chore(Chore::ChangeLeaders).await;
-            self.await_two_rounds().await;
-        }
+        self.begin_tiering().await?;
         // If both followers have zeroes, the evictions wait for this.
         for group in groups {
             self.do_chore(Chore::Verify(group)).await;
         }
         self.await_jobs(&Chores::default()).await?;
-        let Some(after) = self.read_all().await else { return Ok(()) };
-        require(after == before, bucket::NAME, "the object store has other records than the logs had".to_owned())
+        self.require_records(&before).await
+    }
+
+    /// One node has wrong records that match all of its checksums. Whoever leads, they must not replace the others' in an eviction.
+    pub(super) async fn tier_garbled_records(&self, rng: &mut Rng) -> Checked {
+        let alive = self.director.alive();
+        let Some(before) = self.read_all().await else { return Ok(()) };
+        // The first node leads the first group.
+        let victim = alive[rng.below(2) as usize];
+        for group in inspect::data_groups(&self.world, &alive) {
+            self.director.garble(victim, group).await;
+        }
+        self.rebuild_indexes().await?;
+        self.begin_tiering().await?;
+        self.do_chore(Chore::ChangeLeaders).await;
+        self.await_two_rounds().await;
+        self.director.power_off(&[victim]);
+        self.require_records(&before).await?;
+        self.director.power_on(&[victim]);
+        require_none(inspect::restarted(&self.world, &alive).await)
+    }
+
+    async fn begin_tiering(&self) -> Checked {
+        self.restart_with_object_store().await?;
+        require_none(inspect::tiered(&self.world, &self.director.alive()).await)?;
+        self.await_two_rounds().await;
+        Ok(())
+    }
+
+    async fn require_records(&self, expected: &[Found]) -> Checked {
+        let is_same = self.read_all().await.is_none_or(|found| found == expected);
+        require(is_same, bucket::NAME, "the object store has other records than the logs had".to_owned())
     }
 
     async fn restart_with_object_store(&self) -> Checked {

@@ -66,8 +66,9 @@ impl Run {
         let may_begin_tiering = self.has_all_founders() && self.level() >= Level::TIERS;
         match rng.below(10) {
             0 | 1 => self.try_incomplete_indexes(stream).await,
-            2..=5 if may_begin_tiering => self.tier_erased_records(rng).await,
-            6 | 7 if may_begin_tiering => self.roll_out_tiering(rng).await,
+            2..=4 if may_begin_tiering => self.tier_erased_records(rng).await,
+            5 | 6 if may_begin_tiering => self.roll_out_tiering(rng).await,
+            7..=9 if may_begin_tiering && self.level() >= Level::PROOFS => self.tier_garbled_records(rng).await,
             _ => Ok(()),
         }
     }
@@ -159,6 +160,9 @@ impl Run {
         }
         if rng.chance(250) {
             self.do_chore(Chore::MoveWithTokens).await;
+        }
+        if self.plan.topology.evicts_late {
+            self.do_chore(Chore::EndLocalRetention).await;
         }
     }
 

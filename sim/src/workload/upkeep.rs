@@ -180,9 +180,11 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
 }
 
 async fn change_leaders(client: &Client) -> Result<(), Failure> {
-    for group in client.cluster_status().await?.groups {
+    let status = client.cluster_status().await?;
+    let is_live = |id: &NodeId| status.nodes.iter().any(|node| node.id == *id && node.live);
+    for group in status.groups.iter().filter(|group| group.id != GroupId::CATALOG) {
         let followers = group.replicas.iter().filter(|replica| replica.voter && Some(replica.node) != group.leader);
-        if let Some(follower) = followers.map(|replica| replica.node).min() {
+        if let Some(follower) = followers.map(|replica| replica.node).find(is_live) {
             client.transfer_leader(group.id, follower).await?;
         }
     }
