@@ -8,8 +8,8 @@
 //! Consumers' positions must not be ahead of the records, or of the results that they wrote. So the groups with keyed state are cut
 //! first. If there are several, they are cut again for their records, and a restore ignores keyed commands between their two cuts.
 //!
-//! Records that are evicted after the cut may leave the log before it is copied, and the cut lacks their objects. So if a tiered
-//! log's copy lacks any records, another round continues it up to a later cut.
+//! Records that are trimmed or evicted after the cut may leave the log before it is copied, and the cut's state still expects them
+//! there. So if a log's copy lacks any records, another round continues it up to a later cut.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -202,8 +202,7 @@ impl Copy<'_> {
             return Ok(None);
         };
         let reaches_cut = copy.last().is_some_and(|last| last.index >= self.end.index);
-        let may_lack_objects = lacks_records && self.objects.tier().await?.last_eviction.is_some();
-        Ok((reaches_cut && !may_lack_objects).then_some(lost))
+        Ok((reaches_cut && !lacks_records).then_some(lost))
     }
 
     /// Returns whether it has skipped records that the cluster's log no longer has.

@@ -27,7 +27,7 @@ pub struct Contents {
     /// Open and closed.
     pub shards: Vec<ShardCopy>,
     pub bytes: u64,
-    /// The streams with zeroes instead of readable records: a node had erased them, or they expired while the backup ran.
+    /// The streams that lack readable records: a node had erased them, or they expired while an earlier release made the backup.
     pub erased: BTreeSet<StreamName>,
     /// The streams with objects that the cluster had lost. The backup lacks their records.
     pub lost: BTreeSet<StreamName>,
@@ -153,7 +153,7 @@ fn check(backup: &Backup, catalog: &Catalog, groups: &BTreeMap<GroupId, Group>) 
     settled.find_map(|stream| missing(stream, groups)).map_or(Ok(()), broken)
 }
 
-/// The group's state after all of its entries, and the streams with zeroed records in them.
+/// The group's state after all of its entries, and the streams whose records are zeroed or missing in them.
 async fn replay(store: &Store, copy: &GroupCopy) -> Result<(Group, BTreeSet<StreamId>), BackupError> {
     let broken = |what: String| BackupError::Refused(format!("Raft group {}: {what}", copy.group));
     let start = store.start(copy).await?;
@@ -187,7 +187,8 @@ async fn replay(store: &Store, copy: &GroupCopy) -> Result<(Group, BTreeSet<Stre
         return Err(broken(format!("records of shard {} are neither in the log nor in an object", shard.id)));
     }
     let is_erased = |shard: &&Shard| zeroed.get(&shard.id).is_some_and(|end| *end > group.first_local(shard));
-    let erased = group.stored_shards().filter(is_erased).map(|shard| shard.id.stream).collect();
+    let incomplete = group.stored_shards().filter(is_erased).chain(group.shards().filter(lacks_records));
+    let erased = incomplete.map(|shard| shard.id.stream).collect();
     Ok((group, erased))
 }
 

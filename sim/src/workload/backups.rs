@@ -51,6 +51,9 @@ async fn one(
     }
     let store = open();
     let contents = verify(&store, &store.open(None).await?).await?;
+    if !contents.erased.is_empty() {
+        return Err(BackupError::Refused(format!("it lacks records of the streams {:?}", contents.erased)));
+    }
     let ends = contents.shards.into_iter().map(|it| {
         let stream = recorder.intern(it.stream.as_str());
         (ShardKey { stream, index: it.shard.id.index, created_s: it.shard.created_s }, it.shard.next.0)

@@ -1,5 +1,6 @@
 //! Whole simulated runs, and their machines.
 
+mod backups;
 mod calm;
 mod deliveries;
 mod failover;
