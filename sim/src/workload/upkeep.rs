@@ -149,15 +149,7 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         }
         Chore::AcceptLosses => lost_object::accept(&client).await?,
         Chore::WithdrawLosses => lost_object::withdraw(&client).await?,
-        Chore::CountObjects { objects, bytes } => {
-            let sum =
-                |storage: &StorageStatus, of: fn(&StreamStorage) -> u64| storage.streams.iter().map(of).sum::<u64>();
-            let is_right = |storage: &StorageStatus| {
-                sum(storage, |stream| stream.objects) == *objects
-                    && sum(storage, |stream| stream.stored_bytes) == *bytes
-            };
-            require_storage(&client, is_right).await?;
-        }
+        Chore::CountObjects { objects, bytes } => count_objects(&client, *objects, *bytes).await?,
         Chore::NoticeOutage => lost_object::check_outage(&client).await?,
         Chore::NoticeRecovery => require_storage(&client, is_recovered).await?,
         Chore::NoticeCopy => require_storage(&client, is_fenced).await?,
@@ -189,6 +181,14 @@ async fn change_leaders(client: &Client) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+async fn count_objects(client: &Client, objects: u64, bytes: u64) -> Result<(), Failure> {
+    let sum = |storage: &StorageStatus, of: fn(&StreamStorage) -> u64| storage.streams.iter().map(of).sum::<u64>();
+    let is_right = |storage: &StorageStatus| {
+        sum(storage, |stream| stream.objects) == objects && sum(storage, |stream| stream.stored_bytes) == bytes
+    };
+    require_storage(client, is_right).await
 }
 
 async fn require_storage(client: &Client, is_expected: impl Fn(&StorageStatus) -> bool) -> Result<(), Failure> {

@@ -150,7 +150,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let erased: Vec<&str> = it.erased.iter().map(|stream| stream.as_str()).collect();
             for stream in &erased {
                 let advice = "unless they expired while the backup ran, see docs/operate/verify.md";
-                print_warning(&format!("stream {stream} has zeroes instead of some records: {advice}"), format);
+                print_warning(&format!("stream {stream} lacks some records: {advice}"), format);
             }
             let lost: Vec<&str> = it.lost.iter().map(|stream| stream.as_str()).collect();
             for stream in &lost {
