@@ -269,8 +269,11 @@ fn a_former_leader_is_not_the_only_witness_of_its_own_object() {
         while !stage.client.storage().await.unwrap().group_errors.values().any(|why| why.contains("too few replicas")) {
             time::sleep(SECOND).await;
         }
-        stage.lead(2).await;
-        stage.evicted().await;
+        // The balancer gives the leadership back.
+        while stage.client.stream_storage("s").await.unwrap().local_bytes > 0 {
+            stage.lead(2).await;
+            time::sleep(SECOND / 4).await;
+        }
         stage.assert_reads(Position::TrimHorizon, 0..20).await;
     });
 }
