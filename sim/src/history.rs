@@ -489,8 +489,8 @@ pub enum Note {
     /// The member has processed the batch.
     GroupProcessed(GroupBatch),
     /// How far the stream's consumer group is, as the cluster says: the last record processed, and whether the shard is
-    /// finished.
-    GroupPlaces { stream: Arc<str>, places: Vec<(SequenceNumber, bool)> },
+    /// finished. The call began at `since_ns`.
+    GroupPlaces { stream: Arc<str>, since_ns: Ns, places: Vec<(SequenceNumber, bool)> },
     /// A second process has joined under the name of a live member. `older` and `newer` are their incarnations. `older_served`:
     /// the older one still returned records a whole session later.
     MemberReplaced { stream: Arc<str>, member: String, older: u64, newer: u64, older_served: bool },

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Bounds, Checker, Violation};
-use crate::history::{At, GroupBatch, History, Note, ShardKey};
+use crate::history::{At, GroupBatch, History, Note, Ns, ShardKey};
 
 pub const CHECKER: Checker = Checker {
     name: "shared",
@@ -47,11 +47,11 @@ pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
                 wrong.extend(group.get(it, at).map(|it| it.at(at)));
             }
             Note::GroupProcessed(it) => group.process(it),
-            Note::GroupPlaces { places, .. } => {
+            Note::GroupPlaces { since_ns, places, .. } => {
                 for (number, _) in places {
                     let shard: Arc<str> = Arc::from(ShardKey::name_of(number.shard_index));
                     let next = number.offset.0 + 1;
-                    wrong.extend(group.report(stream, &shard, next, at));
+                    wrong.extend(group.report(stream, &shard, next, *since_ns, at));
                 }
             }
             _ => {}
@@ -96,7 +96,7 @@ impl Group {
         ranges.fold(0, |next, (from, to)| if *from <= next { next.max(*to) } else { next })
     }
 
-    fn report(&mut self, stream: &str, shard: &Arc<str>, next: u64, at: At) -> Vec<Violation> {
+    fn report(&mut self, stream: &str, shard: &Arc<str>, next: u64, since_ns: Ns, at: At) -> Vec<Violation> {
         let mut wrong = Vec::new();
         let missing = self.first_missing(shard);
         if missing < next {
@@ -106,11 +106,14 @@ impl Group {
             wrong.push(Violation::new(CHECKER.name, what).at(at));
         }
         let before = self.places.entry(shard.clone()).or_insert((next, at));
-        if before.0 > next {
+        // Of two calls that overlap, the slower one may have the older place.
+        if before.0 > next && before.1.ns <= since_ns {
             let what = format!("{stream}/{shard}: the group was at {} before, and is at {next}", before.0);
             wrong.push(Violation::new(CHECKER.name, what).at(at).because(format!("the first time at {}", before.1)));
         }
-        *before = (next, at);
+        if before.0 < next {
+            *before = (next, at);
+        }
         wrong
     }
 }
@@ -143,7 +146,23 @@ mod tests {
     }
 
     fn places(script: &Script, offset: u64) -> Note {
-        Note::GroupPlaces { stream: script.stream.clone(), places: vec![(number(0, offset, script.now_ms()), false)] }
+        places_since(script, offset, script.recorder.now_ns())
+    }
+
+    fn places_since(script: &Script, offset: u64, since_ns: u64) -> Note {
+        let places = vec![(number(0, offset, script.now_ms()), false)];
+        Note::GroupPlaces { stream: script.stream.clone(), since_ns, places }
+    }
+
+    #[test]
+    fn a_slow_call_may_report_an_older_place() {
+        let script = Script::new(1);
+        script.recorder.note(Note::GroupProcessed(batch(&script, 0, 6)));
+        let since_ns = script.recorder.now_ns();
+        script.tick(1);
+        script.recorder.note(places(&script, 5));
+        script.recorder.note(places_since(&script, 3, since_ns));
+        only(&[], script.finish(&[]));
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl fmt::Display for Note {
             Note::GroupProcessed(it) => {
                 write!(f, "{} has processed {} to {} of {}/{}", it.client, it.from, it.to, it.stream, it.shard)
             }
-            Note::GroupPlaces { stream, places } => write!(f, "the consumer group of {stream} is at {places:?}"),
+            Note::GroupPlaces { stream, places, .. } => write!(f, "the consumer group of {stream} is at {places:?}"),
             Note::MemberReplaced { stream, member, older, newer, .. } => {
                 write!(f, "incarnation {newer} of member {member} has replaced {older} in {stream}")
             }

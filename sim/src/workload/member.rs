@@ -142,9 +142,10 @@ async fn store_elsewhere(actor: &mut Actor) {
 /// Notes how far the group is, as the cluster says.
 async fn note_places(actor: &Actor, client: &Client) {
     let stream = actor.stream();
+    let since_ns = actor.scene.recorder.now_ns();
     let Ok(groups) = client.consumer_groups(&stream, Some(GROUP)).await else { return };
     let places = groups.into_iter().flat_map(|it| it.shards).filter_map(|it| Some((it.processed?, it.finished)));
-    actor.scene.recorder.note(Note::GroupPlaces { stream, places: places.collect() });
+    actor.scene.recorder.note(Note::GroupPlaces { stream, since_ns, places: places.collect() });
 }
 
 /// A member that joins when all others are gone.
