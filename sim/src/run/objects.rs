@@ -186,6 +186,8 @@ impl Run {
     pub(super) async fn tier_erased_records(&self, rng: &mut Rng) -> Checked {
         let alive = self.director.alive();
         let Some(before) = self.read_all().await else { return Ok(()) };
+        // First, because a replica does not start if its replay meets corrupt entries that the others have purged.
+        self.restart_with_object_store().await?;
         let groups = inspect::data_groups(&self.world, &alive);
         for &group in &groups {
             if rng.chance(500) {
@@ -195,7 +197,7 @@ impl Run {
                 self.director.corrupt_segments(*rng.pick(&alive).expect("some nodes are alive"), group);
             }
         }
-        self.begin_tiering().await?;
+        self.await_tiering().await?;
         // If both followers have zeroes, the evictions wait for this.
         for group in groups {
             self.do_chore(Chore::Verify(group)).await;
@@ -214,7 +216,8 @@ impl Run {
             self.director.garble(victim, group).await;
         }
         self.rebuild_indexes().await?;
-        self.begin_tiering().await?;
+        self.restart_with_object_store().await?;
+        self.await_tiering().await?;
         self.do_chore(Chore::ChangeLeaders).await;
         self.await_two_rounds().await;
         self.director.power_off(&[victim]);
@@ -223,8 +226,7 @@ impl Run {
         require_none(inspect::restarted(&self.world, &alive).await)
     }
 
-    async fn begin_tiering(&self) -> Checked {
-        self.restart_with_object_store().await?;
+    async fn await_tiering(&self) -> Checked {
         require_none(inspect::tiered(&self.world, &self.director.alive()).await)?;
         self.await_two_rounds().await;
         Ok(())
