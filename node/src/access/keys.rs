@@ -24,6 +24,7 @@ use sha2::Sha256;
 use super::file::{self, CredentialsError, FileKey};
 use super::follow::follow;
 use super::guesses::Guesses;
+use super::patterns::{grants, matches};
 use super::temporary::{Assumed, Temporary};
 use super::{ClusterKeys, Operation, Policy, Principal, Role, User, Who};
 use crate::clock::NodeClock;
@@ -399,9 +400,17 @@ pub fn random_word(length: usize) -> String {
 
 /// Whether limits allow a call on the resource with this ARN.
 pub(super) fn within(limits: &KeyLimits, action: &Operation, arn: &str) -> bool {
-    use super::patterns::{grants, matches};
-    let action = limits.actions.is_empty() || limits.actions.iter().any(|it| grants(it, action));
-    action && (limits.resources.is_empty() || limits.resources.iter().any(|it| matches(it, arn)))
+    let reaches = limits.resources.is_empty() || limits.resources.iter().any(|pattern| matches(pattern, arn));
+    reaches && allows_action(&limits.actions, action)
+}
+
+fn allows_action(patterns: &[String], action: &Operation) -> bool {
+    let is_granted = patterns.is_empty() || patterns.iter().any(|pattern| grants(pattern, action));
+    if is_granted && action.gives_all_rights {
+        let is_spelled_out = patterns.iter().any(|pattern| pattern.eq_ignore_ascii_case(action.id));
+        return is_spelled_out || allows_action(patterns, Operation::get("braid:ChangeAccess"));
+    }
+    is_granted
 }
 
 #[cfg(test)]

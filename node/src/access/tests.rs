@@ -117,6 +117,30 @@ fn a_wildcard_lets_only_an_administrator_invite_a_node() {
 }
 
 #[test]
+fn a_limited_key_invites_a_node_only_by_name_or_as_an_administrator() {
+    let join = Operation::get("braid:JoinCluster");
+    let arn = format!("arn:aws:braid:us-east-1:{HOME}:cluster");
+    let cluster = Resource { arn, account: HOME.to_string(), tags: BTreeMap::new() };
+    let administrator = user("");
+    let invitation = KeyLimits { actions: vec![join.id.to_string()], ..KeyLimits::default() };
+    for (allowed, is_allowed) in [
+        ("", true),
+        ("braid:*", true),
+        ("braid:JoinCluster", true),
+        ("braid:*Cluster* braid:ChangeAccess", true),
+        ("braid:*Cluster*", false),
+        ("braid:ChangeAccess", false),
+    ] {
+        let actions = allowed.split_whitespace().map(String::from).collect();
+        let limits = vec![KeyLimits { actions, ..KeyLimits::default() }, invitation.clone()];
+        let limited = User { limits, ..User::clone(administrator.user().unwrap()) };
+        let inviter = Principal { who: Who::User(Arc::new(limited)), from: None };
+        let verdict = super::authorize(&inviter, join, &cluster, None, Context::default());
+        assert_eq!(verdict.is_ok(), is_allowed, "{allowed}: {verdict:?}");
+    }
+}
+
+#[test]
 fn the_grpc_apis_actions_stand_for_those_of_kinesis() {
     let may = |statements: &[(&str, &str)], name| {
         let statement = |(effect, action): &(&str, &str)| {
