@@ -51,8 +51,9 @@ def test_under_another_name_it_leaves_the_original_alone(first, orders, backup):
     assert "has no stream missing" in first.refused("backup", "restore-stream", backup, "missing")
 
 
-def test_an_encrypted_stream_goes_to_another_cluster_with_the_old_key(tmp_path):
-    with Site(tmp_path / "a", secured=True) as old, Site(tmp_path / "b", secured=True) as new:
+def test_another_cluster_needs_the_old_key_and_applies_its_own_retention_ceiling(tmp_path):
+    ceiling = "--retention-ceiling-hours=720"
+    with Site(tmp_path / "a", secured=True) as old, Site(tmp_path / "b", secured=True, flags=[ceiling]) as new:
         old.create("orders")
         old.run("stream", "update", "orders", "--encrypt", "on")
         write(old.stream("orders"), range(500))
@@ -60,7 +61,10 @@ def test_an_encrypted_stream_goes_to_another_cluster_with_the_old_key(tmp_path):
         restore = ("backup", "restore-stream", tmp_path / "backup", "orders")
         assert "--cluster-key" in new.refused(*restore)
         assert "is not the key" in new.refused(*restore, "--cluster-key", next(new.directory.rglob("cluster.key")))
-        new.run(*restore, "--cluster-key", next(old.directory.rglob("cluster.key")))
+        with_key = (*restore, "--cluster-key", next(old.directory.rglob("cluster.key")))
+        assert "1h to 30d" in new.refused(*with_key, "--retention", "31d")
+        new.run(*with_key, "--retention", "30d")
+        assert new.json("stream", "describe", "orders")["retention_ms"] == 30 * 86_400_000
         assert contents(new.stream("orders")) == contents(old.stream("orders"))
 
 

@@ -15,8 +15,9 @@ use braid_backup::{Backup, Store, verify};
 use braid_client::{Client, ErrorKind, Reason, StreamSettings};
 use braid_env::time::wall_ms;
 use braid_mirror::{MirrorError, Options, Site, StreamCopy, TransferMemory, promote_by_force};
-use braid_stream::catalog::Catalog;
+use braid_stream::catalog::{Catalog, StorageChange};
 use braid_stream::catalog_command::{AttributeChange, ChangeAttributes};
+use braid_stream::limits::RETENTION_MS_CEILING;
 use braid_stream::{CatalogCommand, StreamId, StreamName};
 use serde_json::json;
 
@@ -103,6 +104,8 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
             .formerly_encrypted
             .contains(&name.to_string()),
     };
+    // After the plan, which reads the backup's ceiling.
+    raise_retention_ceiling(&mut catalog)?;
 
     let former = FormerSettings {
         cluster_key: args.cluster_key.as_deref(),
@@ -174,6 +177,12 @@ fn remove_policy(catalog: &mut Catalog, stream: StreamId) -> Result<(), Failure>
     let change = AttributeChange::Policy { consumer: None, policy: None };
     let command = CatalogCommand::ChangeAttributes(ChangeAttributes { at_ms: 0, stream, change });
     catalog.apply(&command).map(drop).map_err(|error| Failure::failed(error.to_string()))
+}
+
+/// `--retention` is first set on the temporary node, but only the running cluster's ceiling may refuse it.
+fn raise_retention_ceiling(catalog: &mut Catalog) -> Result<(), Failure> {
+    let change = StorageChange::RaiseRetentionCeiling { retention_ms: RETENTION_MS_CEILING };
+    catalog.apply(&CatalogCommand::ChangeStorage(change)).map(drop).map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// The ceiling of the backup's cluster: only operators may ask the running one for its own. `None` if no record would be left.
