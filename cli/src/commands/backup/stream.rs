@@ -36,7 +36,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// Restore one stream of a backup into the running cluster
 ///
 /// Its records keep their sequence numbers, and new ones go to new shards. Its schema, producers' numbers and consumer groups
-/// come along; tags and policies don't. The backup is unpacked on this machine first, which takes as much disk as it has.
+/// come along. Deletion protection, autoscaling, local retention, AUTO distribution, registered consumers, tags and policies don't.
+/// The backup is unpacked on this machine first, which takes as much disk as it has.
 ///
 /// Examples:
 ///   braid backup restore-stream /mnt/backups orders
