@@ -63,9 +63,9 @@ struct Intent {
 }
 
 /// The writes of one message, which wait until its session is saved.
-#[derive(Default)]
 pub struct Staged {
     earlier: InDoubtWrites,
+    pinned: Arc<PinnedWriters>,
     appends: Mutex<Vec<StagedAppend>>,
     jobs: Mutex<Vec<Job>>,
 }
@@ -121,16 +121,29 @@ pub struct Writers {
     fenced: Mutex<HashMap<String, Arc<OnceCell<Producer>>>>,
 }
 
+/// For each stream, the writer of a connection's messages in flight, or why one of them got none.
+///
+/// A writer that ends drops its queue, and the connection learns that only later. Its next messages must fail too: the writer's
+/// successor would store them before the client sends the dropped ones again.
+#[derive(Default)]
+pub struct PinnedWriters {
+    by_stream: Mutex<HashMap<String, Result<Arc<Writer>, Refusal>>>,
+}
+
 impl Staged {
     /// Finds out what an earlier attempt has stored.
-    pub async fn new(writers: &Writers, earlier: Option<InDoubtWrites>) -> Result<Staged, Refusal> {
+    pub async fn new(
+        writers: &Writers,
+        pinned: Arc<PinnedWriters>,
+        earlier: Option<InDoubtWrites>,
+    ) -> Result<Staged, Refusal> {
         let mut earlier = earlier.unwrap_or_else(|| InDoubtWrites { id: random::u64(), ..InDoubtWrites::default() });
         for intent in std::mem::take(&mut earlier.intents) {
             if Box::pin(writers.has_stored(&intent)).await? {
                 earlier.stored.insert(intent.action);
             }
         }
-        Ok(Staged { earlier, ..Staged::default() })
+        Ok(Staged { earlier, pinned, appends: Mutex::default(), jobs: Mutex::default() })
     }
 
     /// `action` must name the same record in each attempt.
@@ -144,8 +157,12 @@ impl Staged {
         if self.earlier.stored.contains(&action) {
             return Ok(std::future::ready(Ok(())).boxed());
         }
-        let writer = writers.writer(stream).await?;
-        writers.check_size(&writer, &record).await?;
+        let writer = self.pinned.writer(writers, stream, &record).await;
+        // After a final refusal, the client does not send the message again.
+        if !matches!(writer, Err(Refusal::Failed(_))) {
+            self.pinned.by_stream.lock().unwrap().insert(stream.to_owned(), writer.clone());
+        }
+        let writer = writer?;
         let (done, put) = oneshot::channel();
         self.appends.lock().unwrap().push(StagedAppend { action, writer, append: Append { record, done } });
         Ok(async { Refusal::unless_dropped(put.await.map(Ok))?.await }.boxed())
@@ -199,6 +216,23 @@ impl Numbered {
                 gateway.dispatcher.submit(job);
             }
         }
+    }
+}
+
+impl PinnedWriters {
+    /// Call this only when the connection has no message in flight.
+    pub fn clear(&self) {
+        self.by_stream.lock().unwrap().clear();
+    }
+
+    async fn writer(&self, writers: &Writers, stream: &str, record: &PutRecord) -> Result<Arc<Writer>, Refusal> {
+        let pinned = self.by_stream.lock().unwrap().get(stream).cloned();
+        let writer = match pinned {
+            Some(pinned) => pinned?,
+            None => writers.writer(stream).await?,
+        };
+        writers.check_size(&writer, record).await?;
+        Ok(writer)
     }
 }
 

@@ -73,6 +73,8 @@ pub struct Published {
     pub receipt: Receipt,
     /// If it was a job's request. The response is on its way to the subscribers already.
     pub response: Option<Arc<Message>>,
+    /// The first step was cut short, so the receipt fails and the client will send the message again.
+    pub is_interrupted: bool,
 }
 
 pub async fn publish(
@@ -96,7 +98,8 @@ pub async fn publish(
     };
     let late = || Refusal::Unavailable("the cluster takes records too slowly".into());
     let submitted = timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or_else(|_| Err(late()));
-    Published { receipt: async { submitted?.await }.inspect(count).boxed(), response }
+    let is_interrupted = matches!(submitted, Err(Refusal::Unavailable(_)));
+    Published { receipt: async { submitted?.await }.inspect(count).boxed(), response, is_interrupted }
 }
 
 /// Publishes a message that the gateway has made, and waits until it is stored.

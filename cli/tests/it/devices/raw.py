@@ -8,6 +8,7 @@ from fleet import BOUND_S
 CLEAN, WILL, WILL_QOS_1, WILL_QOS_2, WILL_RETAIN, PASSWORD = 0x02, 0x04, 0x08, 0x10, 0x20, 0x40
 CONNACK, PUBACK, SUBACK, UNSUBACK, PINGRESP, DISCONNECT = 0x20, 0x40, 0x90, 0xB0, 0xD0, 0xE0
 PUBREC, PUBREL, PUBCOMP = 0x50, 0x62, 0x70
+PINGREQ = 0xC0
 
 
 def text(value):
@@ -22,7 +23,7 @@ class Received(NamedTuple):
 
 
 class Raw:
-    """A connection that has sent its CONNECT. Its packets are shorter than 128 bytes."""
+    """A connection that has sent its CONNECT. It reads only packets that are shorter than 128 bytes."""
 
     def __init__(self, gateway, client_id, level=4, flags=CLEAN, tail=b"", properties=b""):
         plain = socket.create_connection(("127.0.0.1", gateway.mqtt), BOUND_S)
@@ -34,7 +35,9 @@ class Raw:
         return bytes([len(encoded)]) + encoded if self.level == 5 else b""
 
     def send(self, first, body=b""):
-        self.socket.sendall(bytes([first, len(body)]) + body)
+        high, low = divmod(len(body), 128)
+        length = [low | 0x80, high] if high else [low]
+        self.socket.sendall(bytes([first, *length]) + body)
 
     def read(self, count):
         data = b""
@@ -98,7 +101,7 @@ class Raw:
 
     def ping(self):
         """Nothing else has come."""
-        self.send(0xC0)
+        self.send(PINGREQ)
         self.expect(PINGRESP)
 
 

@@ -8,9 +8,10 @@ import shutil
 import socket
 import time
 import unittest
-from contextlib import chdir
+from contextlib import chdir, suppress
 
 from fleet import ROOT, Device, Fleet, Gateway, Program, eventually
+from raw import PINGREQ, PINGRESP, PUBREC, Raw
 from remote import proxy
 from telemetry import Probe
 
@@ -165,6 +166,36 @@ class Telemetry(unittest.TestCase):
         fleet.run("braid stream update wordy --max-record-bytes 8KiB")
         probe.send([large])
         self.assertEqual([record["n"] for record in probe.drained()], [0, 2, 1])
+
+    def test_no_message_overtakes_one_that_has_failed_with_its_producer(self) -> None:
+        fleet = self.fleet
+        fleet.run("braid thing create raw --policy all-topics")
+        for name, limit in ("slow", "--write-records 1"), ("raised", "--max-record-bytes 4KiB"):
+            fleet.run(f"braid stream create {name} {limit}")
+            fleet.run(f"""braid rule create {name} "SELECT * FROM '{name}'" --stream {name} --key {name}""")
+        large = json.dumps({"n": 1, "pad": "x" * 5_000})
+        client = Raw(self.gateway, "raw", flags=0).accepted()
+        self.addCleanup(client.socket.close)
+        client.offer(1, "raised", '{"n": 0}').expect_id(PUBREC, 1).release(1)
+        fleet.run("braid stream update raised --max-record-bytes 8KiB")
+
+        # While the connection waits for these, it does not see that the large record has ended its producer.
+        for packet_id in 2, 3, 4:
+            client.offer(packet_id, "slow", "{}")
+        client.offer(5, "raised", large)
+        with suppress(OSError):
+            # The response follows the large record's commit, so the next message has a commit of its own.
+            client.send(PINGREQ)
+            while client.next() not in (None, (PINGRESP, b"")):
+                pass
+            client.offer(6, "raised", '{"n": 2}')
+            while client.next():
+                pass
+
+        client = Raw(self.gateway, "raw", flags=0).accepted(session_present=True)
+        self.addCleanup(client.socket.close)
+        client.offer(5, "raised", large).offer(6, "raised", '{"n": 2}').expect_id(PUBREC, 5).expect_id(PUBREC, 6)
+        self.assertEqual([record["n"] for record in fleet.records("raised")], [0, 1, 2])
 
 
 if __name__ == "__main__":

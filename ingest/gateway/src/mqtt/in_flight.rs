@@ -30,6 +30,10 @@ impl InFlight {
         self.messages.len() < IN_FLIGHT_MAX && self.bytes < IN_FLIGHT_BYTES_MAX
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
     pub fn push(&mut self, packet_id: Option<NonZeroU16>, bytes: usize, receipt: Receipt) {
         self.messages.push_back((packet_id, bytes, receipt));
         self.bytes += bytes;

@@ -17,9 +17,9 @@ use super::in_flight::Published;
 use super::wire::Wire;
 use super::{End, Unsupported, outbox, packets};
 use crate::message::Message;
-use crate::qos2::{Received, Staged};
+use crate::qos2::{PinnedWriters, Received, Staged};
 use crate::refusal::Refusal;
-use crate::router::{self, Receipt, Sender};
+use crate::router::{self, Sender};
 
 /// MQTT 3.1.1 can't tell a client how many messages may await their PUBREL.
 const UNRELEASED_MAX: usize = 1_000;
@@ -36,6 +36,7 @@ pub struct Inbound {
     records_in_doubt: usize,
     /// For the next commit, each with its message's digest.
     staged: Vec<(NonZeroU16, u32, Arc<Staged>)>,
+    pinned: Arc<PinnedWriters>,
     completions: Vec<Packet>,
     is_resumed: bool,
 }
@@ -54,11 +55,15 @@ impl Connection {
             Box::pin(self.drain(wire)).await?;
             self.inbound.is_exactly_once = message.qos == 2;
         }
-        let receipt = match packet_id.filter(|_| message.qos == 2) {
+        let published = match packet_id.filter(|_| message.qos == 2) {
             Some(id) => Box::pin(self.stage(wire, id, message, sender)).await?,
             None => self.route(wire, message, sender, None).await,
         };
-        self.in_flight.push(packet_id, bytes, receipt);
+        self.in_flight.push(packet_id, bytes, published.receipt);
+        // Its failure ends the connection. That must happen before a later message can overtake it.
+        if published.is_interrupted {
+            Box::pin(self.drain(wire)).await?;
+        }
         Ok(())
     }
 
@@ -68,15 +73,15 @@ impl Connection {
         message: Message,
         sender: Sender,
         staged: Option<Arc<Staged>>,
-    ) -> Receipt {
+    ) -> router::Published {
         let published = router::publish(&self.gateway, &self.session.link().principal, message, sender, staged).await;
         // As on AWS, the client gets the response to a job's request also if it has not subscribed to it.
-        if let Some(response) = published.response
+        if let Some(response) = &published.response
             && !self.session.subscriptions().keys().any(|filter| matches(filter, &response.topic))
         {
-            outbox::send_directly(&self.gateway, &self.session, wire, &response);
+            outbox::send_directly(&self.gateway, &self.session, wire, response);
         }
-        published.receipt
+        published
     }
 
     async fn stage(
@@ -85,7 +90,7 @@ impl Connection {
         id: NonZeroU16,
         message: Message,
         sender: Sender,
-    ) -> Result<Receipt, End> {
+    ) -> Result<router::Published, End> {
         if !self.gateway.bus.is_sharded() {
             return Err(Unsupported::Qos2.into());
         }
@@ -101,14 +106,17 @@ impl Connection {
         }
         // A client that has lost its state uses the packet id for another message.
         let in_doubt = match inbox.get(&id.get()).filter(|earlier| earlier.digest == digest) {
-            Some(Received { in_doubt: None, .. }) => return Ok(std::future::ready(Ok(())).boxed()),
+            Some(Received { in_doubt: None, .. }) => {
+                let receipt = std::future::ready(Ok(())).boxed();
+                return Ok(router::Published { receipt, response: None, is_interrupted: false });
+            }
             earlier => earlier.and_then(|earlier| earlier.in_doubt.clone()),
         };
-        let staged = Arc::new(Staged::new(&self.gateway.writers, in_doubt).await?);
-        let receipt = self.route(wire, message, sender, Some(staged.clone())).await;
+        let staged = Arc::new(Staged::new(&self.gateway.writers, self.inbound.pinned.clone(), in_doubt).await?);
+        let published = self.route(wire, message, sender, Some(staged.clone())).await;
         self.inbound.records_in_doubt += staged.records();
         self.inbound.staged.push((id, digest, staged));
-        Ok(receipt)
+        Ok(published)
     }
 
     /// Handles a PUBREL.
@@ -163,6 +171,9 @@ impl Connection {
     /// Where a refusal has no packet, ending the connection is the only way to tell the client.
     pub(super) fn acknowledge(&mut self, wire: &mut Wire, published: Published) -> Result<(), End> {
         self.note_outcome(&published);
+        if self.in_flight.is_empty() {
+            self.inbound.pinned.clear();
+        }
         match published {
             (Some(id), result) if result.is_ok() || wire.is_v5() => {
                 let packet = if self.inbound.is_exactly_once { Packet::PublishReceived } else { Packet::PublishAck };
