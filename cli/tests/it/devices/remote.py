@@ -46,12 +46,15 @@ def frame(value):
     return b"\1" + len(text).to_bytes(2, "big") + text
 
 
-def proxy(next_port, most=lambda: float("inf")):
-    """A TCP load balancer. It drops both directions at the server's FIN, and cuts after `most()` bytes to the client."""
+def proxy(next_port, most=lambda: float("inf"), most_to_server: float = float("inf")):
+    """A TCP load balancer. It drops both directions at the server's FIN.
+
+    It cuts a connection after `most()` bytes to the client, or `most_to_server` bytes to the server.
+    """
 
     def forward(client):
         with connect(next_port()) as server:
-            threading.Thread(target=copy, args=(client, server), daemon=True).start()
+            threading.Thread(target=copy, args=(client, server, most_to_server), daemon=True).start()
             copy(server, client, most())
             server.shutdown(socket.SHUT_RDWR)
 

@@ -78,6 +78,13 @@ class Telemetry(unittest.TestCase):
         self.assertGreater(len(accepted), 1_000)
         self.assert_once_and_in_order(probe.drained(), accepted)
 
+    def test_a_link_that_breaks_within_each_full_batch_drains(self) -> None:
+        probe = Probe(self.fleet, "frail", proxy(lambda: self.gateway.mqtt, most_to_server=40_000))
+        numbers = range(80)
+        lines = [probe.request(n, payload={"n": n, "pad": "x" * 3_000}, taken_ms=TAKEN_MS + n) for n in numbers]
+        self.assertEqual(probe.send(lines), ["200"] * len(numbers))
+        self.assert_once_and_in_order(probe.drained(), numbers)
+
     def test_a_power_cut_loses_nothing_that_was_accepted(self):
         """A copy of a loop device's file has only what the file system has written out."""
         fleet, rng, accepted = self.fleet, random.Random(2), []

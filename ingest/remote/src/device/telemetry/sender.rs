@@ -51,6 +51,10 @@ pub struct Sender {
     unsent: VecDeque<Frame>,
     /// Earlier connections may have published the messages before this one.
     published_to: u64,
+    /// A broken exchange halves the batch, and a successful one doubles this. The cursor moves only after a whole batch, so a
+    /// link that always breaks within one would never drain. The gateway keeps the rest of the longer batch in the session, and
+    /// recognizes those messages in a later one.
+    batch_messages_max: usize,
     backoff: Backoff,
 }
 
@@ -64,6 +68,7 @@ impl Sender {
             client_id: format!("{}.telemetry", config.thing),
             unsent: VecDeque::new(),
             published_to: sent_to + BATCH_MESSAGES as u64,
+            batch_messages_max: BATCH_MESSAGES,
             backoff: Backoff::default(),
         }
     }
@@ -90,7 +95,10 @@ impl Sender {
         loop {
             let batch = self.next_batch().await?;
             let frames = &self.unsent.make_contiguous()[..batch];
-            let refused = exchange(&mut connection, releases, frames, &mut self.published_to).await?;
+            let exchanged = exchange(&mut connection, releases, frames, &mut self.published_to).await;
+            let messages_max = if exchanged.is_ok() { self.batch_messages_max * 2 } else { batch / 2 };
+            self.batch_messages_max = messages_max.clamp(1, BATCH_MESSAGES);
+            let refused = exchanged?;
             releases = 0..0;
             if batch > 0 {
                 releases = self.unsent[0].number..self.unsent[batch - 1].number + 1;
@@ -142,7 +150,7 @@ impl Sender {
         let joins = |index: &usize| {
             self.unsent[*index].number == first + *index as u64 && self.unsent_bytes(*index) < BATCH_BYTES
         };
-        Ok((0..self.unsent.len().min(BATCH_MESSAGES)).take_while(joins).count())
+        Ok((0..self.unsent.len().min(self.batch_messages_max)).take_while(joins).count())
     }
 
     fn unsent_bytes(&self, count: usize) -> usize {
