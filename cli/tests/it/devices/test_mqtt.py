@@ -236,6 +236,19 @@ def properties_become_headers_and_never_cost_the_message():
     equal(second.find_metric('headers_left_out_total{reason="record_size"}')[1], "4")
 
 
+def a_raised_record_limit_applies_at_once_and_keeps_the_order() -> None:
+    rule("roomy", "SELECT * FROM 'roomy/+'", "--key roomy")
+    run("braid stream update roomy --max-record-bytes 4KiB --write-records 2")
+    device = thing("talker")
+    equal(device.publish("roomy/talker", {"n": 0}), "Success")
+    run("braid stream update roomy --max-record-bytes 1MiB")
+    # The stream's rate keeps the earlier records in the old producer while the large one arrives.
+    payloads = [{"n": n, "pad": "x" * (6_000 if n == 4 else 0)} for n in range(1, 6)]
+    sent = [device.client.publish("roomy/talker", json.dumps(payload), qos=1) for payload in payloads]
+    equal([device.wait(message.mid) for message in sent], ["Success"] * 5)
+    equal([record["n"] for record in fleet.records("roomy")], list(range(6)))
+
+
 def retained_messages_are_kept_within_a_quota():
     lamp = thing("lamp", port=second.mqtt)
     for topic in "room/lamp", "room/lamp/a", "room/lamp/b":
@@ -576,6 +589,7 @@ TOGETHER = [
     a_policy_replaces_the_default_at_once,
     messages_cross_gateways_with_their_properties,
     properties_become_headers_and_never_cost_the_message,
+    a_raised_record_limit_applies_at_once_and_keeps_the_order,
     retained_messages_are_kept_within_a_quota,
     a_session_resumes_on_another_gateway,
     a_slow_subscriber_loses_nothing,
