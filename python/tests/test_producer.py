@@ -3,6 +3,7 @@ import functools
 import inspect
 import itertools
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import braid
 import pytest
@@ -139,7 +140,8 @@ def test_threads_share_a_producer(stream):
     assert_once_and_in_order(stored(stream), range(2000))
 
 
-def test_each_thread_hears_of_its_failed_record(stream):
+@pytest.mark.parametrize("method", ["flush", "close"])
+def test_each_thread_hears_of_its_failed_record(stream, method):
     with stream.producer() as producer, ThreadPoolExecutor(1) as other, ThreadPoolExecutor(1) as later:
         stream.delete()
         producer.put("key", "1")
@@ -147,7 +149,7 @@ def test_each_thread_hears_of_its_failed_record(stream):
         with pytest.raises(braid.DeliveryError):
             other.submit(producer.flush).result()
         with pytest.raises(braid.DeliveryError):
-            producer.flush()
+            getattr(producer, method)()
         producer.flush()
         later.submit(producer.flush).result()
 
@@ -167,7 +169,41 @@ def test_each_task_hears_of_its_failed_record(cluster, stream):
                 await producer.flush()
             await producer.flush()
 
+            # `gather` runs each call in a task of its own.
+            for finish in (producer.flush, producer.close):
+                await asyncio.gather(producer.put("key", "3"))
+                await asyncio.create_task(request(producer))
+                with pytest.raises(braid.DeliveryError):
+                    await asyncio.gather(finish())
+                await asyncio.gather(finish())
+
     asyncio.run(main())
+
+
+def test_a_task_hears_of_a_record_that_it_put_during_its_flush(cluster, stream):
+    async def flush_fails(producer):
+        with pytest.raises(braid.DeliveryError):
+            await producer.flush()
+
+    async def main():
+        async with braid.AsyncClient(cluster.endpoints) as client:
+            producer = await client.stream(stream.name).producer(linger=30)
+            await producer.put("key", "1")
+            await asyncio.gather(producer.flush(), producer.put("key", "2"))
+            await client.stream(stream.name).delete()
+            await asyncio.create_task(flush_fails(producer))
+            await flush_fails(producer)
+
+    asyncio.run(main())
+
+
+def test_an_asyncio_producer_can_be_mocked():
+    producer = mock.create_autospec(braid.AsyncProducer, instance=True)
+    for call in (producer.put("key", "1"), producer.flush(), producer.close(timeout=1)):
+        asyncio.run(call)
+    producer.put.assert_awaited_once_with("key", "1")
+    with pytest.raises(TypeError, match="data"):
+        asyncio.run(producer.put("key"))
 
 
 def test_asyncio_puts_keep_their_order_and_survive_a_cancelled_waiter(cluster, stream):

@@ -150,11 +150,11 @@ class Producer(_Handle[AsyncProducer]):
         """Flushes and stops. Records without an outcome after `timeout` seconds fail. Any thread may call it.
 
         Raises:
-            DeliveryError: Some records have failed since the last flush.
+            DeliveryError: Some records have failed since the last flush, or since this thread put its unflushed records.
         """
         check_wait("timeout", timeout)
         _portal.run(self._inner._shut_down(timeout), timeout)
-        self._inner._raise_failures()
+        self._inner._raise_failures(self._caller)
 
     def _enqueue(
         self,

@@ -12,14 +12,16 @@ import asyncio
 import contextlib
 import functools
 import math
+import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from braid import _exit, _metadata, _portal
+from braid._coroutines import returns_coroutine
 from braid._delivery import Ack, Delivery
 from braid._errors import BraidError, DeliveryError, OutcomeUnknownError, after_unknown_outcome
 from braid._handle import Handle
@@ -69,6 +71,8 @@ class Caller:
 
     # The tally before its first put since its last flush.
     since: _Tally | None = None
+    # Counted only with asyncio, where a task can put more records while its flush waits.
+    puts = 0
 
 
 class AsyncProducer(Handle):
@@ -109,7 +113,8 @@ class AsyncProducer(Handle):
         self._dispatch()
         _exit.register(self._flush_at_exit)
 
-    async def put(
+    @returns_coroutine
+    def put(
         self,
         partition_key: str,
         data: Data,
@@ -118,7 +123,7 @@ class AsyncProducer(Handle):
         *,
         headers: Headers | None = None,
         producer_time: datetime | None = None,
-    ) -> Awaitable[Ack]:
+    ) -> Coroutine[Any, Any, Awaitable[Ack]]:
         """Queues a record, and waits only while the buffer is full. A str is stored as UTF-8.
 
         Await the result for this record's outcome, or call `flush` for that of all records.
@@ -132,41 +137,63 @@ class AsyncProducer(Handle):
             BraidError: With the reason "UNSUPPORTED" for headers or a time below feature level 21.
             TimeoutError: The buffer had no room within `timeout` seconds. The record is not queued.
         """
-        if on_delivery is not None or timeout is not None:
-            check_put_options(on_delivery, timeout)
-        metadata = b"" if headers is None and producer_time is None else _metadata.encode(headers, producer_time)
-        caller = self._caller()
-        caller.since = caller.since or self._failed
-        if not self._waiting_puts and (
-            delivery := self._inbox.offer(partition_key, data, metadata, on_delivery, 0, b"")
-        ):
-            return delivery
-        return await self._enqueue(partition_key, data, metadata=metadata, on_delivery=on_delivery, timeout=timeout)
+        return self._put(self._caller(), partition_key, data, on_delivery, timeout, headers, producer_time)
 
-    async def flush(self, timeout: float | None = None) -> None:
+    @returns_coroutine
+    def flush(self, timeout: float | None = None) -> Coroutine[Any, Any, None]:
         """Waits until all records put so far have an outcome.
 
         Raises:
             DeliveryError: Some records have failed since the last flush, or since this task put its unflushed records.
             TimeoutError: Some records are still on their way after `timeout` seconds.
         """
-        check_wait("timeout", timeout)
-        await self._settle(timeout)
-        self._raise_failures(self._caller())
+        return self._flush(self._caller(), timeout)
 
-    async def close(self, timeout: float | None = None) -> None:
+    @returns_coroutine
+    def close(self, timeout: float | None = None) -> Coroutine[Any, Any, None]:
         """Flushes and stops. Records without an outcome after `timeout` seconds fail.
 
         Raises:
-            DeliveryError: Some records have failed since the last flush.
+            DeliveryError: Some records have failed since the last flush, or since this task put its unflushed records.
         """
-        check_wait("timeout", timeout)
-        await self._shut_down(timeout)
-        self._raise_failures()
+        return self._close(self._caller(), timeout)
 
     def _caller(self) -> Caller:
-        task = asyncio.current_task() or self
-        return self._callers.get(task) or self._callers.setdefault(task, Caller())
+        """Must run before the coroutine starts: `gather`, `shield` and `wait_for` run that in another task."""
+        task = asyncio.current_task() if asyncio._get_running_loop() else None
+        owner = task or threading.current_thread()
+        return self._callers.get(owner) or self._callers.setdefault(owner, Caller())
+
+    async def _put(
+        self,
+        caller: Caller,
+        key: str,
+        data: Data,
+        on_delivery: DeliveryCallback | None,
+        timeout: float | None,
+        headers: Headers | None,
+        producer_time: datetime | None,
+    ) -> Delivery:
+        if on_delivery is not None or timeout is not None:
+            check_put_options(on_delivery, timeout)
+        metadata = b"" if headers is None and producer_time is None else _metadata.encode(headers, producer_time)
+        delivery = None if self._waiting_puts else self._inbox.offer(key, data, metadata, on_delivery, 0, b"")
+        if delivery is None:
+            delivery = await self._enqueue(key, data, metadata=metadata, on_delivery=on_delivery, timeout=timeout)
+        caller.since = caller.since or self._failed
+        caller.puts += 1
+        return delivery
+
+    async def _flush(self, caller: Caller, timeout: float | None) -> None:
+        check_wait("timeout", timeout)
+        puts = caller.puts
+        await self._settle(timeout)
+        self._raise_failures(caller, has_later_puts=caller.puts > puts)
+
+    async def _close(self, caller: Caller, timeout: float | None) -> None:
+        check_wait("timeout", timeout)
+        await self._shut_down(timeout)
+        self._raise_failures(caller)
 
     async def _enqueue(
         self,
@@ -245,14 +272,13 @@ class AsyncProducer(Handle):
         message = f"{refused} records were refused, and {unknown} may or may not be stored; the first: {failed.first}"
         return DeliveryError(message, reason=failed.first.reason, refused=refused, unknown=unknown)
 
-    def _raise_failures(self, caller: Caller | None = None) -> None:
+    def _raise_failures(self, caller: Caller, *, has_later_puts: bool = False) -> None:
         """Runs in the application's thread, as the last step: after an interrupt, the next flush raises the error."""
-        caller = caller or Caller()
         failed = self._failed
         error = self._failures(failed, caller.since)
         if self._is_stopped:
             _exit.unregister(self._flush_at_exit)
-        caller.since = None
+        caller.since = failed if has_later_puts else None
         if error is not None:
             self._reported = failed
             raise error from failed.first
@@ -299,11 +325,11 @@ class AsyncProducer(Handle):
 
     def _flush_at_exit(self) -> None:
         if self._is_stopped:
-            self._raise_failures()  # `close` was interrupted
+            self._raise_failures(Caller())  # `close` was interrupted
         elif self._loop.is_running():
-            _portal.run_in(self._loop, self.close())
+            _portal.run_in(self._loop, self._close(Caller(), None))
         elif not self._loop.is_closed():
-            self._loop.run_until_complete(self.close())
+            self._loop.run_until_complete(self._close(Caller(), None))
         else:
             sent = sum(transfer.records for transfer in self._transfers)
             unknown = self._failed.unknown - self._reported.unknown + sent
