@@ -5,6 +5,8 @@ import gc
 import itertools
 import random
 import sys
+import threading
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 
 import braid
@@ -147,6 +149,26 @@ def test_an_interrupted_flush_leaves_the_error_for_the_next(stream, proxy):
             with pytest.raises(braid.DeliveryError, match="^(1 .* and 0|0 .* and 1) may"):
                 producer.flush()
     assert step > 10
+
+
+def test_a_flush_that_times_out_behind_a_callback_does_not_warn(stream):
+    def block(delivery):
+        is_blocked.set()
+        may_return.wait(BOUND_S)
+
+    is_blocked = threading.Event()
+    may_return = threading.Event()
+    gc.collect()  # the coroutines of other tests' interrupted calls
+    with stream.producer() as producer, warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        producer.put("key", "1", on_delivery=block)
+        assert is_blocked.wait(BOUND_S)
+        with pytest.raises(TimeoutError, match="does not respond"):
+            producer.flush(timeout=0)
+        may_return.set()
+        producer.flush()
+        gc.collect()
+    assert [warning for warning in caught if "never awaited" in str(warning.message)] == []
 
 
 def test_a_cancelled_close_leaves_the_records_on_their_way(cluster, stream):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import inspect
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from typing import Generic, TypeVar
@@ -86,6 +87,8 @@ class _Call(Generic[Result]):
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._error = concurrent.futures.CancelledError() if task.cancelled() else task.exception()
+        if inspect.iscoroutine(self._awaitable):
+            self._awaitable.close()  # a task that is cancelled before its first step has never awaited it
         # Freeing a task runs a weak reference's callback. In the caller's thread, that could swallow an interrupt.
         self._task = None
         self._done.set()
