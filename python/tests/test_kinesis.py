@@ -93,6 +93,47 @@ def test_a_restart_continues_and_fences_its_predecessor(cluster, new_stream):
         exactly_once(old, "other")
 
 
+def test_a_fenced_resend_reports_the_stored_records(cluster, new_stream):
+    def fence(**_):
+        if len(stored(stream)) == 103:
+            stream.producer(exactly_once="p").close()
+
+    def entries(hash_key, count):
+        return [{"PartitionKey": "key", "ExplicitHashKey": str(hash_key), "Data": "0"}] * count
+
+    stream = new_stream(2, braid.Limits(write_records_per_s=1))
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    # The first shard then refuses records for 100 s.
+    assert kinesis.put_records(StreamName=stream.name, Records=entries(0, 100))["FailedRecordCount"] == 0
+    kinesis.meta.events.register("before-call.kinesis.PutRecords", fence)
+    response = kinesis.put_records(StreamName=stream.name, Records=entries(2**128 - 1, 3) + entries(0, 10))
+    results = response["Records"]
+    assert ["SequenceNumber" in result for result in results] == [True] * 3 + [False] * 10
+    assert response["FailedRecordCount"] == 10
+    assert results[3]["ErrorCode"] == "InternalFailure"
+    assert "was opened again" in results[3]["ErrorMessage"]
+    assert results[-1]["ErrorCode"] == "ProvisionedThroughputExceededException"
+
+
+@pytest.mark.parametrize(
+    ("code", "status", "reported"),
+    [
+        ("AccessDeniedException", 400, "AccessDeniedException"),
+        ("InvalidArgumentException", 400, "InternalFailure"),
+        ("BadGateway", 502, "InternalFailure"),
+    ],
+)
+def test_a_failed_resend_is_unknown_unless_it_was_refused(stream, cluster, code, status, reported):
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    ack = {"ShardId": "shardId-000000000000", "SequenceNumber": "1"}
+    with Stubber(kinesis) as stubber:
+        stubber.add_response("put_records", {"Records": [ack, {"ErrorCode": "ProvisionedThroughputExceededException"}]})
+        stubber.add_client_error("put_records", code, "No; the records at indexes [0] are stored", status)
+        first, second = put_records(kinesis, stream, [0, 1])["Records"]
+    assert (first, second["ErrorCode"]) == (ack, reported)
+    assert second["ErrorMessage"].endswith(": No")
+
+
 def test_a_stubbed_response_needs_no_metadata(stream, cluster):
     kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
     results = [{"ShardId": "shardId-000000000000", "SequenceNumber": "1"}]

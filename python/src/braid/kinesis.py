@@ -27,7 +27,8 @@ def exactly_once(client: KinesisClient, producer: str, *, retry_for: float = 60)
     """Makes `put_record` and `put_records` of a boto3 client store each record once, however often boto3 retries.
 
     If some records of a `put_records` call fail, they are sent again for up to `retry_for` seconds. After that, those
-    that may be stored have the error code "InternalFailure". Threads may share the client, but their puts take turns.
+    that may be stored have the error code "InternalFailure". A resend that fails as a whole raises nothing: its records
+    get the error. Threads may share the client, but their puts take turns.
     A later process with the same `producer` name fences this one. AWS ignores the header, so use this only with Braid.
 
     Returns:
@@ -91,23 +92,41 @@ def _repeated(put_records: Callable[..., Any], numbering: _Numbering, retry_for:
         records = arguments["Records"]
         outcomes = _Outcomes(len(records))
         sent = list(range(len(records)))
+        outcomes.add(sent, response)
         failures = 0
-        while True:
-            outcomes.add(sent, response)
-            failed = outcomes.failed()
+        while failed := outcomes.failed():
             has_failed = not set(failed).isdisjoint(sent)
             failures = failures + 1 if has_failed else 0
             wait = backoff(failures, 0) if has_failed else 0
-            if not failed or time.monotonic() + wait >= deadline:
-                return {**response, "Records": outcomes.results, "FailedRecordCount": len(failed)}
+            if time.monotonic() + wait >= deadline:
+                break
             time.sleep(wait)
             if not outcomes.has_doubt():
                 count = max(len(sent) // 2, 1) if has_failed else len(sent) * 2
                 sent = failed[:count]
                 numbering.advance()
-            response = put_records(**{**arguments, "Records": [records[index] for index in sent]})
+            try:
+                response = put_records(**{**arguments, "Records": [records[index] for index in sent]})
+            except Exception as error:  # noqa: BLE001 (raising it would hide the stored records)
+                outcomes.add(sent, _to_response(error, len(sent)))
+                break
+            outcomes.add(sent, response)
+        return {**response, "Records": outcomes.results, "FailedRecordCount": len(outcomes.failed())}
 
     return wrapper
+
+
+def _to_response(error: Exception, count: int) -> dict[str, Any]:
+    """A response in which all `count` records of a failed call have its error."""
+    response = getattr(error, "response", None) or {}
+    metadata = response.get("ResponseMetadata", {})
+    code = response.get("Error", {}).get("Code")
+    # A producer's conflict in one shard fails the call, whatever the other shards have done.
+    is_refused = code and code != "InvalidArgumentException" and 400 <= metadata.get("HTTPStatusCode", 0) < 500
+    # These indexes are not the caller's.
+    message = str(error).partition("; the records at indexes")[0]
+    results = [{"ErrorCode": code if is_refused else _UNKNOWN, "ErrorMessage": message} for _ in range(count)]
+    return {"Records": results, "ResponseMetadata": metadata}
 
 
 class _Outcomes:
