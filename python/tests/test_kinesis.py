@@ -10,7 +10,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from botocore.stub import Stubber
 from braid.kinesis import exactly_once
-from cluster import BOUND_S, wait_for
+from cluster import BOUND_S, UNLIMITED, wait_for
 from counting import assert_once_and_in_order, records, stored
 
 
@@ -72,6 +72,31 @@ def test_a_large_call_does_not_starve_beside_another_producer(cluster, new_strea
         finally:
             is_done.set()
     assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(100))
+
+
+@pytest.mark.parametrize("resends", [1, 3])
+def test_a_late_attempt_of_a_throttled_call_stores_nothing_twice(cluster, new_stream, resends):
+    """As behind a proxy that has repeated the first call, and has returned the repeat's response."""
+
+    def add_first_header(params, **_):
+        params["headers"]["x-braid-producer"] = headers[0]
+
+    def deliver_late(params, **_):
+        headers.append(params["headers"]["x-braid-producer"])
+        if len(headers) == 1 + resends:
+            stream.update(limits=UNLIMITED)
+            wait_for("it is stored", lambda: not put_records(late, stream, range(100, 120))["FailedRecordCount"])
+
+    headers = []
+    stream = new_stream(1, braid.Limits(write_records_per_s=1))
+    late = connect(cluster.endpoints[0])
+    late.meta.events.register("before-call.kinesis.PutRecords", add_first_header)
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    put_records(kinesis, stream, range(100))  # the shard then refuses records for 100 s
+    kinesis.meta.events.register("before-call.kinesis.PutRecords", deliver_late)
+    results = put_records(kinesis, stream, range(100, 120))["Records"]
+    assert stored(stream) == list(range(120))
+    assert [result["SequenceNumber"] for result in results] == stream.to_arrow()["sequence_number"].to_pylist()[100:]
 
 
 def test_records_that_stay_throttled_are_reported(cluster, new_stream):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
-import itertools
+import re
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from braid._options import check_name, check_timeout
@@ -21,6 +22,8 @@ _RECORDS_PER_CALL = 500
 _EPOCH_AGE_MS_MAX = 3_600_000
 # The Kinesis API's code for a record that may be stored.
 _UNKNOWN = "InternalFailure"
+# All of a producer's conflicts have one error code, so only the node's message tells them apart.
+_NUMBER_PASSED = re.compile(r"has already stored number (\d+)")
 
 
 def exactly_once(client: KinesisClient, producer: str, *, retry_for: float = 60) -> KinesisClient:
@@ -44,76 +47,114 @@ def exactly_once(client: KinesisClient, producer: str, *, retry_for: float = 60)
     numbering = _Numbering(producer)
     for operation in ("PutRecord", "PutRecords"):
         kinesis.meta.events.register(f"before-call.kinesis.{operation}", numbering.add_header)
-    kinesis.put_record = numbering.numbered(kinesis.put_record)
-    kinesis.put_records = numbering.numbered(_repeated(kinesis.put_records, numbering, retry_for))
+    kinesis.put_record = _numbered(kinesis.put_record, numbering)
+    kinesis.put_records = _repeated(kinesis.put_records, numbering, retry_for)
     return client
 
 
 class _Numbering:
-    """Gives each call a header, which its retries keep. The cluster needs a producer's calls one at a time."""
+    """Gives each record a number, which all its attempts keep. The cluster needs a producer's calls one at a time."""
 
     def __init__(self, producer: str) -> None:
         self._producer = producer
         self._epoch = time.time_ns() // 1_000_000
         # Above the numbers of earlier processes: none sends a million records in a millisecond.
-        self._numbers = itertools.count(self._epoch * 1_000_000, _RECORDS_PER_CALL)
+        self._first_number = self._epoch * 1_000_000
         self._turn = threading.Lock()
         self._header = ""
 
     def add_header(self, params: dict[str, Any], **_: object) -> None:
         params["headers"]["x-braid-producer"] = self._header
 
-    def advance(self) -> None:
-        """Takes new numbers for the next call."""
-        self._epoch = max(self._epoch, time.time_ns() // 1_000_000 - _EPOCH_AGE_MS_MAX)
-        self._header = f"{self._producer}/{self._epoch}/{next(self._numbers)}"
+    @contextlib.contextmanager
+    def turn(self) -> Iterator[None]:
+        """Takes the numbers for one put of the application."""
+        with self._turn:
+            self._epoch = max(self._epoch, time.time_ns() // 1_000_000 - _EPOCH_AGE_MS_MAX)
+            self._first_number += _RECORDS_PER_CALL
+            yield
 
-    def numbered(self, put: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(put)
-        def wrapper(**arguments: Any) -> Any:
-            with self._turn:
-                self.advance()
-                return put(**arguments)
+    def send(self, put: Callable[..., Any], arguments: dict[str, Any], first_index: int = 0) -> Any:
+        """Makes a call with consecutive records of the current put."""
+        self._header = f"{self._producer}/{self._epoch}/{self._first_number + first_index}"
+        return put(**arguments)
 
-        return wrapper
+    def is_stored_by_this_put(self, error: Exception) -> bool:
+        """Whether the error says that a shard has a number of the current put already."""
+        passed = _NUMBER_PASSED.search(str(error))
+        return passed is not None and int(passed[1]) < self._first_number + _RECORDS_PER_CALL
+
+
+def _numbered(put_record: Callable[..., Any], numbering: _Numbering) -> Callable[..., Any]:
+    @functools.wraps(put_record)
+    def wrapper(**arguments: Any) -> Any:
+        with numbering.turn():
+            return numbering.send(put_record, arguments)
+
+    return wrapper
 
 
 def _repeated(put_records: Callable[..., Any], numbering: _Numbering, retry_for: float) -> Callable[..., Any]:
-    """Sends failed records again.
-
-    A shard admits all of a call's numbered records or none, so a large call starves beside other producers. Refused
-    records therefore go in smaller calls, with new numbers. But a call with a record in doubt is repeated as it was.
-    """
-
     @functools.wraps(put_records)
     def wrapper(**arguments: Any) -> Any:
-        deadline = time.monotonic() + retry_for
-        response = put_records(**arguments)
-        records = arguments["Records"]
-        outcomes = _Outcomes(len(records))
-        sent = list(range(len(records)))
-        outcomes.add(sent, response)
-        failures = 0
-        while failed := outcomes.failed():
-            has_failed = not set(failed).isdisjoint(sent)
-            failures = failures + 1 if has_failed else 0
-            wait = backoff(failures, 0) if has_failed else 0
-            if time.monotonic() + wait >= deadline:
-                break
-            time.sleep(wait)
-            if not outcomes.has_doubt():
-                count = max(len(sent) // 2, 1) if has_failed else len(sent) * 2
-                sent = failed[:count]
-                numbering.advance()
-            try:
-                response = put_records(**{**arguments, "Records": [records[index] for index in sent]})
-            except Exception as error:  # noqa: BLE001 (raising it would hide the stored records)
-                outcomes.add(sent, _to_response(error, len(sent)))
-                break
-            outcomes.add(sent, response)
+        def resend(part: range) -> Any:
+            records = arguments["Records"][part.start : part.stop]
+            return numbering.send(put_records, {**arguments, "Records": records}, part.start)
+
+        with numbering.turn():
+            deadline = time.monotonic() + retry_for
+            response = numbering.send(put_records, arguments)
+            outcomes = _resend_failed(resend, response, numbering, deadline)
         return {**response, "Records": outcomes.results, "FailedRecordCount": len(outcomes.failed())}
 
     return wrapper
+
+
+def _resend_failed(
+    resend: Callable[[range], Any], response: dict[str, Any], numbering: _Numbering, deadline: float
+) -> _Outcomes:
+    """Sends the records again that have failed in a put's first `response`.
+
+    A shard admits all of a call's numbered records or none, so a large call starves beside other producers. Refused
+    records therefore go in smaller calls. But a node returns the results of stored records only to the same call, so a
+    call with a record in doubt is repeated as it was.
+    """
+    sent = range(len(response["Records"]))
+    outcomes = _Outcomes(len(sent))
+    outcomes.add(sent, response)
+    throttled_calls: list[range] = []
+    failures = 0
+    while failed := outcomes.failed():
+        has_failed = failed[0] in sent
+        failures = failures + 1 if has_failed else 0
+        wait = backoff(failures, 0) if has_failed else 0
+        if time.monotonic() + wait >= deadline:
+            break
+        time.sleep(wait)
+        if not has_failed:
+            sent = _first_run(failed, len(sent) * 2)
+        elif not outcomes.has_doubt(sent):
+            throttled_calls.append(sent)
+            sent = _first_run(failed, max(len(sent) // 2, 1))
+        try:
+            outcomes.add(sent, resend(sent))
+        except Exception as error:  # noqa: BLE001 (raising it would hide the stored records)
+            # A proxy has sent one of the throttled calls twice, and the other attempt has stored its records.
+            is_stored = numbering.is_stored_by_this_put(error)
+            affected = failed if is_stored else sent
+            outcomes.add(affected, _to_response(error, len(affected)))
+            if not is_stored or not throttled_calls:
+                break
+            sent = throttled_calls.pop()
+    return outcomes
+
+
+def _first_run(indexes: list[int], count_max: int) -> range:
+    """The first indexes, up to a gap: the header can give a call only consecutive numbers."""
+    count = 1
+    while count < min(count_max, len(indexes)) and indexes[count] == indexes[0] + count:
+        count += 1
+    return range(indexes[0], indexes[0] + count)
 
 
 def _to_response(error: Exception, count: int) -> dict[str, Any]:
@@ -135,7 +176,7 @@ class _Outcomes:
     def __init__(self, count: int) -> None:
         self.results: list[dict[str, str]] = [{"ErrorCode": ""}] * count
 
-    def add(self, sent: list[int], response: dict[str, Any]) -> None:
+    def add(self, sent: Sequence[int], response: dict[str, Any]) -> None:
         """`sent` has the indexes of the response's records."""
         was_retried = response.get("ResponseMetadata", {}).get("RetryAttempts", 0) > 0  # a Stubber gives no metadata
         for index, result in zip(sent, response["Records"]):
@@ -149,5 +190,5 @@ class _Outcomes:
     def failed(self) -> list[int]:
         return [index for index, result in enumerate(self.results) if "ErrorCode" in result]
 
-    def has_doubt(self) -> bool:
-        return any(result.get("ErrorCode") == _UNKNOWN for result in self.results)
+    def has_doubt(self, sent: range) -> bool:
+        return any(self.results[index].get("ErrorCode") == _UNKNOWN for index in sent)
