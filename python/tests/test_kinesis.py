@@ -1,7 +1,10 @@
 """`braid.kinesis` with the real boto3."""
 
+import contextlib
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import boto3
 import braid
@@ -32,6 +35,13 @@ def put_records(kinesis, stream, numbers):
 
 def put_record(kinesis, stream, numbers):
     return kinesis.put_record(StreamName=stream.name, PartitionKey="key", Data=str(numbers[0]))
+
+
+@contextlib.contextmanager
+def clock_shifted(hours):
+    with mock.patch("braid.kinesis.time", wraps=time) as clock:
+        clock.time_ns = lambda: time.time_ns() + hours * 3600 * 10**9
+        yield
 
 
 @pytest.mark.parametrize(("put", "numbers"), [(put_record, [0]), (put_records, list(range(20)))])
@@ -116,6 +126,27 @@ def test_a_restart_continues_and_fences_its_predecessor(cluster, new_stream):
     assert stored(stream) == list(range(10))
     with pytest.raises(ValueError, match="already has"):
         exactly_once(old, "other")
+
+
+def test_a_fenced_producer_stays_fenced(cluster, stream, new_stream):
+    with clock_shifted(hours=-25):
+        old = exactly_once(connect(cluster.endpoints[0]), "p")
+    stream.producer(exactly_once="p").close()
+    with clock_shifted(hours=13):
+        with pytest.raises(ClientError, match="was opened again"):
+            put_records(old, stream, range(5))
+        # No Raft group knows the successor in this stream. A new epoch would also hold in the first one.
+        with pytest.raises(ClientError, match="forgotten"):
+            put_records(old, new_stream(), range(5))
+    assert stored(stream) == []
+
+
+@pytest.mark.parametrize(("put", "numbers"), [(put_record, [0]), (put_records, list(range(20)))])
+def test_a_forgotten_producer_takes_a_new_epoch(cluster, stream, put, numbers):
+    with clock_shifted(hours=-25):
+        kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    put(kinesis, stream, numbers)
+    assert sorted(stored(stream)) == numbers
 
 
 def test_a_fenced_resend_reports_the_stored_records(cluster, new_stream):

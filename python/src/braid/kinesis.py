@@ -18,11 +18,14 @@ __all__ = ["exactly_once"]
 KinesisClient = TypeVar("KinesisClient")
 
 _RECORDS_PER_CALL = 500
-# The cluster refuses an epoch that is a day old once it has forgotten the producer.
-_EPOCH_AGE_MS_MAX = 3_600_000
+# A Raft group that does not know the producer refuses an epoch that is a day old. A renewed epoch is half as old, so that
+# it does not fence a successor that has started meanwhile.
+_RENEWED_EPOCH_AGE_MS = 12 * 3_600_000
 # The Kinesis API's code for a record that may be stored.
 _UNKNOWN = "InternalFailure"
 # All of a producer's conflicts have one error code, so only the node's message tells them apart.
+_FENCED = "was opened again since"
+_FORGOTTEN = "its numbers are forgotten"
 _NUMBER_PASSED = re.compile(r"has already stored number (\d+)")
 
 
@@ -60,6 +63,7 @@ class _Numbering:
         self._epoch = time.time_ns() // 1_000_000
         # Above the numbers of earlier processes: none sends a million records in a millisecond.
         self._first_number = self._epoch * 1_000_000
+        self._has_successor = False
         self._turn = threading.Lock()
         self._header = ""
 
@@ -70,19 +74,38 @@ class _Numbering:
     def turn(self) -> Iterator[None]:
         """Takes the numbers for one put of the application."""
         with self._turn:
-            self._epoch = max(self._epoch, time.time_ns() // 1_000_000 - _EPOCH_AGE_MS_MAX)
             self._first_number += _RECORDS_PER_CALL
             yield
 
     def send(self, put: Callable[..., Any], arguments: dict[str, Any], first_index: int = 0) -> Any:
-        """Makes a call with consecutive records of the current put."""
-        self._header = f"{self._producer}/{self._epoch}/{self._first_number + first_index}"
-        return put(**arguments)
+        """Makes a call with consecutive records of the current put. Renews the epoch if a node has forgotten it."""
+        try:
+            return self._attempt(put, arguments, first_index)
+        except Exception as error:
+            if _FORGOTTEN not in str(error) or self._has_successor:
+                raise
+        self._epoch = max(self._epoch, time.time_ns() // 1_000_000 - _RENEWED_EPOCH_AGE_MS)
+        response = self._attempt(put, arguments, first_index)
+        # The error has hidden the other shards' outcomes, as a lost response does.
+        metadata = response.setdefault("ResponseMetadata", {})
+        metadata["RetryAttempts"] = metadata.get("RetryAttempts", 0) + 1
+        return response
 
     def is_stored_by_this_put(self, error: Exception) -> bool:
         """Whether the error says that a shard has a number of the current put already."""
         passed = _NUMBER_PASSED.search(str(error))
         return passed is not None and int(passed[1]) < self._first_number + _RECORDS_PER_CALL
+
+    def _attempt(self, put: Callable[..., Any], arguments: dict[str, Any], first_index: int) -> Any:
+        self._header = f"{self._producer}/{self._epoch}/{self._first_number + first_index}"
+        try:
+            return put(**arguments)
+        except Exception as error:
+            # Below feature level 15, a Raft group says "forgotten" even if another one knows the successor.
+            has_later_numbers = _NUMBER_PASSED.search(str(error)) and not self.is_stored_by_this_put(error)
+            if has_later_numbers or _FENCED in str(error):
+                self._has_successor = True
+            raise
 
 
 def _numbered(put_record: Callable[..., Any], numbering: _Numbering) -> Callable[..., Any]:
