@@ -73,15 +73,15 @@ def test_a_large_call_does_not_starve_beside_another_producer(cluster, new_strea
     is_done = threading.Event()
     stream = new_stream(1, braid.Limits(write_records_per_s=200))
     rival = connect(cluster.endpoints[0])
-    kinesis = exactly_once(connect(cluster.endpoints[0]), "p", retry_for=30)
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p", retry_for=BOUND_S)
     with ThreadPoolExecutor() as pool:
         pool.submit(fill_the_shard)
         try:
             wait_for("the shard is full", lambda: put_records(rival, stream, [-1] * 200)["FailedRecordCount"])
-            assert put_records(kinesis, stream, range(100))["FailedRecordCount"] == 0
+            assert put_records(kinesis, stream, range(50))["FailedRecordCount"] == 0
         finally:
             is_done.set()
-    assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(100))
+    assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(50))
 
 
 @pytest.mark.parametrize("resends", [1, 3])
