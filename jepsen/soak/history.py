@@ -43,8 +43,8 @@ class Ledger:
         # In seconds since the epoch, by the cluster's clock.
         self.sent_at: dict[Record, float] = {}
         self.acknowledged: set[Record] = set()
-        # A writer without deduplication has sent these more than once.
-        self.resent: set[Record] = set()
+        # These were written without deduplication.
+        self.at_least_once: set[Record] = set()
         self._counts: dict[str, int] = {}
         self._lock = threading.Lock()
 

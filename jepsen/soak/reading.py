@@ -36,7 +36,7 @@ def stream_arrivals(user: Cli, stream: Stream) -> list[Arrival]:
     for stored in read_stream(user, stream.name):
         if record := decode(stream, stored["data"]):
             position = f"{stored['shard']} {stored['sequence_number']} {stored['arrival_ms']}"
-            arrivals.append(Arrival(record, record in stream.ledger.resent, position))
+            arrivals.append(Arrival(record, record in stream.ledger.at_least_once, position))
     return arrivals
 
 

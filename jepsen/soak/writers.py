@@ -159,6 +159,8 @@ class MqttWriter(Writer):
 
     def write(self, records: list[Record]) -> None:
         for record in records:
+            # The gateway, too, sends a record again if a node has not answered.
+            self.ledger.at_least_once.add(record)
             self._publish_until_acknowledged(record)
             self.ledger.acknowledged.add(record)
 
@@ -179,7 +181,6 @@ class MqttWriter(Writer):
                 message.wait_for_publish(RESPONSE_TIMEOUT_S)
                 if message.is_published():
                     return True
-            self.ledger.resent.add(record)
             self.close()
             return False
 
