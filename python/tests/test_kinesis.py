@@ -78,10 +78,10 @@ def test_a_large_call_does_not_starve_beside_another_producer(cluster, new_strea
         pool.submit(fill_the_shard)
         try:
             wait_for("the shard is full", lambda: put_records(rival, stream, [-1] * 200)["FailedRecordCount"])
-            assert put_records(kinesis, stream, range(50))["FailedRecordCount"] == 0
+            assert put_records(kinesis, stream, range(100))["FailedRecordCount"] == 0
         finally:
             is_done.set()
-    assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(50))
+    assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(100))
 
 
 @pytest.mark.parametrize("resends", [1, 3])
