@@ -242,7 +242,7 @@ fn tiering(context: &Context) -> Vec<Job<'_>> {
 fn consumers(context: &Context) -> Vec<Job<'_>> {
     let Context { service, catalog, links, .. } = context;
     vec![
-        Job::new("tell where readers are", GroupLeader, seconds(10), |group| service.stats.tell_readers(catalog, links, GroupId(group))),
+        Job::new("tell where readers are", EveryReplica, seconds(10), |group| service.stats.tell_readers(catalog, links, GroupId(group))),
         Job::new("tend consumer groups and resources", GroupLeader, seconds(1), |group| tend_consumers(context, GroupId(group))),
         Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.consumer_groups.tell_consumer_groups(catalog, links, GroupId(group))),
         Job::new("learn arrival times in sealed extents", GroupLeader, seconds(5), |group| service.stats.learn_arrivals(GroupId(group))),

@@ -94,7 +94,6 @@ async fn a_dead_readers_lag_grows_whoever_else_reads() {
     let loads = first.describe_shard_loads(request).await.unwrap().into_inner();
     assert!(loads.shards[0].iterator_age_ms >= before.behind_ms + 300, "the slowest reader counts: {loads:?}");
     drop(events);
-    the_next_leader_knows_it(&mut first).await;
     cluster.stop_all().await;
 }
 
@@ -145,25 +144,29 @@ pub async fn until(client: &mut Client, wanted: impl Fn(&v1::ShardContents) -> b
     }
 }
 
-/// The leader tells the other replicas where the readers are, every ten seconds.
-async fn the_next_leader_knows_it(client: &mut Client) {
-    let start = Instant::now();
-    let before = shards(client, "s").await.remove(0);
-    let mut to_node = before.leader_node;
-    loop {
-        to_node = 1 + to_node % 3;
-        let _ = client.transfer_leader(v1::TransferLeaderRequest { group: before.group, to_node }).await;
-        let leader_node = shards(client, "s").await.remove(0).leader_node;
-        let found = contents(client).await;
-        let dead = found.readers.iter().find(|it| it.name == "dead");
-        if leader_node != before.leader_node
-            && let Some(dead) = dead
-        {
-            assert_eq!(dead.unread_records, 3, "{found:?}");
-            assert!(dead.silent_ms > 300 && dead.behind_ms > 300, "{found:?}");
-            return;
-        }
-        assert!(start.elapsed() < BOUND, "no other leader knows it: {found:?}");
-        braid_env::time::sleep(Duration::from_secs(1)).await;
+/// Replicas tell each other where the readers are every ten seconds. So this leader has all but certainly not done so yet.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_learns_of_a_read_just_before_the_handover() {
+    let mut cluster = TestCluster::start().await;
+    let mut client = client(&cluster, 0).await;
+    create(&mut client, "s", 1).await;
+    for nth in 0..5 {
+        client.put_record(put("s", "k", &nth.to_string())).await.unwrap();
     }
+    assert_eq!(read(&mut client, "dead", 2).await, 2);
+    let before = shards(&mut client, "s").await.remove(0);
+    let handover = v1::TransferLeaderRequest { group: before.group, to_node: 1 + before.leader_node % 3 };
+    let start = Instant::now();
+    loop {
+        // Repeated, in case the cluster hands the leadership back.
+        let is_handed_over = client.transfer_leader(handover).await.is_ok();
+        let found = contents(&mut client).await;
+        if is_handed_over && !found.readers.is_empty() {
+            assert_eq!(lag(&found, "dead").unread_records, 3, "{found:?}");
+            break;
+        }
+        assert!(start.elapsed() < BOUND, "the next leader does not know the reader: {found:?}");
+        braid_env::time::sleep(Duration::from_millis(200)).await;
+    }
+    cluster.stop_all().await;
 }

@@ -194,9 +194,10 @@ impl ShardStats {
         }
     }
 
-    /// Tells the other replicas of a group where its readers are.
+    /// Tells the other replicas of a group where its readers are. A follower does so too: it may have led a moment ago.
     pub async fn tell_readers(&self, catalog: &CatalogHandle, links: &Links, group: GroupId) {
-        let places = self.positions.news(group);
+        let leads = self.cluster.group(group).is_ok_and(|group| group.is_leader());
+        let places = self.positions.news(group, leads);
         let replicas = catalog.state(|c| c.groups().get(&group).cloned()).unwrap_or_default();
         let me = links.directory().me().node;
         for node in replicas.into_iter().filter(|node| *node != me) {

@@ -127,13 +127,13 @@ impl Positions {
         of_shard.places.values().map(|place| place.next).min()
     }
 
-    /// Where the readers of a group's shards are, except those that pass by, and those that have not been heard of since the
-    /// last call. Now and then, all of them: some replicas may have missed what was said.
-    pub(super) fn news(&self, group: GroupId) -> Vec<ReaderPlace> {
+    /// Where the named readers are that this node has served in a group's shards since the last call. Now and then, a leader
+    /// gets all named readers: some replicas may have missed what was said.
+    pub(super) fn news(&self, group: GroupId, leads: bool) -> Vec<ReaderPlace> {
         let now = Instant::now();
         let since = {
             let mut told = self.told.lock().expect("no panic while locked");
-            let known = told.get(&group).copied().filter(|(all, _)| all.elapsed() < TELL_ALL);
+            let known = told.get(&group).copied().filter(|(all, _)| !leads || all.elapsed() < TELL_ALL);
             told.insert(group, (known.map_or(now, |(all, _)| all), now));
             known.map(|(_, last)| last)
         };
@@ -224,8 +224,8 @@ mod tests {
         time::sleep(Duration::from_secs(8)).await;
         new.note(GroupId(1), SHARD, &named("alive"), Offset(9));
         time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(old.news(GroupId(2)), []);
-        for ReaderPlace { shard, reader, at, is_group, silent } in old.news(GroupId(1)) {
+        assert_eq!(old.news(GroupId(2), true), []);
+        for ReaderPlace { shard, reader, at, is_group, silent } in old.news(GroupId(1), true) {
             let ReaderAt::Next(next) = at else { panic!("{reader:?} is at {at:?}") };
             new.learn(GroupId(1), shard, reader, Place { next, noted: Instant::now(), silent, heard: true, is_group });
         }
@@ -246,7 +246,7 @@ mod tests {
             assert_eq!(places(&readers), [(named("billing"), 5)]);
             time::sleep(TELL_ALL).await;
         }
-        assert_eq!(readers.news(GroupId(1)), [], "the consumer groups' leader tells all replicas");
+        assert_eq!(readers.news(GroupId(1), true), [], "the consumer groups' leader tells all replicas");
         time::sleep(UNTOLD).await;
         assert_eq!(places(&readers), [], "it was deleted");
     }
@@ -259,7 +259,7 @@ mod tests {
         readers.note(GroupId(1), SHARD, &named("b"), Offset(1));
         let told = async || {
             time::sleep(Duration::from_secs(1)).await;
-            readers.news(GroupId(1)).into_iter().map(|place| place.at).collect::<Vec<_>>()
+            readers.news(GroupId(1), true).into_iter().map(|place| place.at).collect::<Vec<_>>()
         };
         let [one, two] = [1, 2].map(|next| ReaderAt::Next(Offset(next)));
         assert_eq!(told().await, [one, one]);
@@ -267,5 +267,17 @@ mod tests {
         assert_eq!((told().await, told().await), (vec![two], vec![]));
         time::sleep(TELL_ALL).await;
         assert_eq!(told().await, [one, two]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_former_leader_tells_its_last_reads_once() {
+        let readers = Positions::default();
+        assert_eq!(readers.news(GroupId(1), true), []);
+        time::sleep(Duration::from_secs(1)).await;
+        readers.note(GroupId(1), SHARD, &named("a"), Offset(1));
+        time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(readers.news(GroupId(1), false).len(), 1);
+        time::sleep(TELL_ALL).await;
+        assert_eq!(readers.news(GroupId(1), false), []);
     }
 }
