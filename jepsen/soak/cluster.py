@@ -153,15 +153,9 @@ class Cluster:
 
     def working_groups(self) -> list[int]:
         """The Raft groups that take shards."""
-
-        def several_groups() -> list[int] | None:
-            groups = {group["group"] for group in self.cli.ask("cluster", "status")["groups"]}
-            retired = set(self.cli.ask("cluster", "balancer")["retired_groups"])
-            working = sorted(groups - retired - {0})
-            return working if len(working) > 1 else None
-
-        # A joining node may answer before its copy of the catalog has any group.
-        return wait_for("the status lists several Raft groups", several_groups)
+        groups = {group["group"] for group in self.cli.ask("cluster", "status")["groups"]}
+        retired = set(self.cli.ask("cluster", "balancer")["retired_groups"])
+        return sorted(groups - retired - {0})
 
     def members(self) -> dict[int, Any]:
         return {member["node"]: member for member in self.cli.ask("node", "list")}

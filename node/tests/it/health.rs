@@ -42,6 +42,24 @@ async fn a_founder_is_not_ready_before_its_cluster_has_nodes_and_a_data_group() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joining_node_does_not_describe_the_cluster_as_it_was_before() {
+    let mut cluster = TestCluster::start().await;
+    cluster.add_node(4, &zone(0)).await;
+    let mut joining = client(&cluster, 3);
+    let start = Instant::now();
+    // No pause: the node copies the catalog within moments.
+    let status = loop {
+        match joining.cluster_status(v1::ClusterStatusRequest {}).await {
+            Ok(status) => break status.into_inner(),
+            Err(refusal) => assert!(start.elapsed() < BOUND, "{refusal:?}"),
+        }
+    };
+    assert_eq!(status.nodes.len(), 4, "{status:?}");
+    assert!(status.groups.len() > 1, "{status:?}");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_quorum_is_live_but_not_ready_and_says_why() {
     let mut cluster = TestCluster::start_with(|config| config.kinesis_listen = "127.0.0.1:0".parse().ok()).await;
     let ports = [cluster.node(0).client_address(), cluster.node(0).kinesis_address()];

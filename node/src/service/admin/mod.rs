@@ -27,6 +27,7 @@ use crate::call::{BackupStatus, Error, GroupReport, NodeReport};
 use crate::config::NodeConfig;
 use crate::memory::Memory;
 use crate::peer::Dialer;
+use crate::routing::RouteError;
 use join::JoinSecrets;
 use replicas::Plan;
 
@@ -111,6 +112,10 @@ impl Admin {
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
         let mine = self.status.report()?;
         let catalog = self.cluster.catalog()?;
+        // A joining node's copy of the catalog starts empty. What it holds before the node's own entry is history.
+        if !catalog.state(|c| has_admitted(c, mine.node)) {
+            return Err(RouteError::NotReady.into());
+        }
         let nodes = catalog.state(|c| c.nodes().clone());
         let answers = self.status.ask_all(&mine, &nodes).await;
         let groups = merge(&answers);
@@ -132,6 +137,11 @@ impl Admin {
             backup: catalog.state(|c| BackupStatus::new(c, now_ms, self.backup_max_age_ms)),
         })
     }
+}
+
+/// Whether the node is a member, or was one.
+fn has_admitted(catalog: &Catalog, node: NodeId) -> bool {
+    catalog.nodes().contains_key(&node) || catalog.standing(node).is_some() || catalog.replaced().contains_key(&node)
 }
 
 fn counts(catalog: &Catalog) -> (u32, u32, u32) {
