@@ -24,6 +24,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use crate::BackupError;
+use crate::history::Earlier;
 use crate::objects::{GroupObjects, LostObject, Needed, tier_of, with_names};
 use crate::store::{Backup, GroupCopy, LogPart, Place, Start, Store, Writer, name_of};
 use crate::verify::has_compacted_records;
@@ -62,13 +63,8 @@ pub async fn create(
     let taken_ms = last.as_ref().map_or(0, |last| last.taken_ms + 1).max(time::wall_ms());
     let name = name_of(taken_ms);
     let mut cut = Cut::take(client).await?;
-    if let Some(last) = last.as_ref().filter(|it| it.cluster != cut.catalog.cluster_id) {
-        return Err(BackupError::Refused(format!(
-            "{} has backups of cluster {}, and this is cluster {}: use another directory",
-            writer.store().root().display(),
-            last.cluster,
-            cut.catalog.cluster_id
-        )));
+    if let Some(last) = &last {
+        cut.check_continues(client, writer.store(), last).await?;
     }
     let mut copies = BTreeMap::from_iter(last.into_iter().flat_map(|last| last.groups).map(|copy| (copy.group, copy)));
     let mut lost = Vec::new();
@@ -130,6 +126,24 @@ impl Cut {
         let (catalog, ends) =
             while_unchanged(read, |it| it.revision, |catalog| find_ends(client, catalog.clone())).await?;
         Ok(Cut { catalog, ends })
+    }
+
+    /// Refuses to continue the backup of another cluster, or of another history of this one.
+    async fn check_continues(&self, client: &Client, store: &Store, last: &Backup) -> Result<(), BackupError> {
+        if last.cluster != self.catalog.cluster_id {
+            return Err(BackupError::Refused(format!(
+                "{} has backups of cluster {}, and this is cluster {}: use another directory",
+                store.root().display(),
+                last.cluster,
+                self.catalog.cluster_id
+            )));
+        }
+        for copy in &last.groups {
+            let Some(end) = self.ends.get(&GroupId(copy.group)) else { continue };
+            let earlier = Earlier { client, store, cluster: &last.cluster, copy };
+            earlier.check(end.index, &end.tier).await?;
+        }
+        Ok(())
     }
 }
 

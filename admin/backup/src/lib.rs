@@ -15,6 +15,7 @@
 
 mod cluster_id;
 mod create;
+mod history;
 mod objects;
 mod repair;
 mod restore;
@@ -26,6 +27,7 @@ mod verify;
 use std::io;
 use std::path::PathBuf;
 
+use braid_client::GroupId;
 use braid_node::restore::RestoreError;
 
 pub use cluster_id::{choose_backup, names_a_backup};
@@ -53,6 +55,13 @@ pub enum BackupError {
     /// The backup can't be made or used, for the reason given.
     #[error("{0}")]
     Refused(String),
+    /// The cluster lacks entries or objects that the last backup has, or has others in their place.
+    #[error(
+        "{} has a backup of Raft group {group} with changes that this cluster lacks, so its disks were rolled back or \
+         cloned: use another directory",
+        location.display()
+    )]
+    Diverged { location: PathBuf, group: GroupId },
     /// The node can't be restored.
     #[error("{0}")]
     Restore(RestoreError),

@@ -205,14 +205,7 @@ impl<'a> GroupObjects<'a> {
         backup: &str,
         copy: &mut GroupCopy,
     ) -> Result<Option<Vec<Needed>>, BackupError> {
-        let earlier = &*copy;
-        let read = |manifest: Manifest| async move {
-            if earlier.objects.contains_key(&manifest.file.id.0) {
-                return writer.store().listing(earlier, &manifest).await.map(Ok);
-            }
-            self.listing(manifest).await
-        };
-        let Tree { files: mut wanted, lost } = Tree::walk(evicted(tier), read).await?;
+        let Tree { files: mut wanted, lost } = self.evicted_tree(tier, writer.store(), copy).await?;
         // An earlier backup may have the last copy of the objects below a lost manifest.
         let is_hidden = |id: &u64| lost.iter().any(|(manifest, _)| manifest.ids().contains(&ObjectId(*id)));
         copy.objects.retain(|id, _| wanted.binary_search_by_key(id, |file| file.id.0).is_ok() || is_hidden(id));
@@ -230,6 +223,26 @@ impl<'a> GroupObjects<'a> {
         let needed = self.still_needed(errors).await?;
         let needed_ids = BTreeSet::from_iter(needed.iter().map(|lost| lost.id.0));
         Ok(copy.lost.is_subset(&needed_ids).then_some(needed))
+    }
+
+    /// Whether `earlier` has other objects than `tier` under the same ids. An id is a log index, so the newest common one decides.
+    pub async fn differ_from(&self, tier: &Tier, store: &Store, earlier: &GroupCopy) -> Result<bool, BackupError> {
+        let files = self.evicted_tree(tier, store, earlier).await?.files;
+        let common = files.iter().rev().find_map(|file| Some((file, earlier.objects.get(&file.id.0)?)));
+        let Some((file, part)) = common else { return Ok(false) };
+        let bytes = store.read(part).await?;
+        Ok(ObjectIndex::verify(file, &bytes).is_err())
+    }
+
+    /// Reads a manifest from the cluster only if `earlier` lacks it.
+    async fn evicted_tree(&self, tier: &Tier, store: &Store, earlier: &GroupCopy) -> Result<Tree, BackupError> {
+        let read = |manifest: Manifest| async move {
+            if earlier.objects.contains_key(&manifest.file.id.0) {
+                return store.listing(earlier, &manifest).await.map(Ok);
+            }
+            self.listing(manifest).await
+        };
+        Tree::walk(evicted(tier), read).await
     }
 
     /// Returns the bytes of an object with erased records too: it may be the only copy of others.

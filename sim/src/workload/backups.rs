@@ -47,6 +47,7 @@ async fn one(
         Ok(_) => {}
         // No node served the call, or the log was trimmed too soon.
         Err(BackupError::Call(_) | BackupError::Refused(_)) => return Ok(None),
+        // This includes `Diverged`: no simulated fault undoes a committed entry.
         Err(broken) => return Err(broken),
     }
     let store = open();

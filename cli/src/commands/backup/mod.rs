@@ -325,7 +325,9 @@ impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Failure {
         match error {
             BackupError::Call(error) => error.into(),
-            BackupError::Refused(_) | BackupError::Restore(_) => Failure::new(Exit::Refused, error.to_string()),
+            BackupError::Refused(_) | BackupError::Diverged { .. } | BackupError::Restore(_) => {
+                Failure::new(Exit::Refused, error.to_string())
+            }
             BackupError::Io { .. } | BackupError::Damaged { .. } => Failure::failed(error.to_string()),
         }
     }

@@ -7,6 +7,7 @@ mod manifests;
 mod moved;
 mod resources;
 pub mod restoring;
+mod rollback;
 mod s3;
 mod s3_options;
 mod safeguards;

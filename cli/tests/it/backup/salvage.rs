@@ -200,11 +200,11 @@ pub fn file(cluster: &Cluster, name: &str) -> String {
     cluster.config(0).with_file_name(name).display().to_string()
 }
 
-fn copy(cluster: &Cluster, from: &str, to: &str) {
+pub fn copy(cluster: &Cluster, from: &str, to: &str) {
     assert!(Command::new("cp").args(["-r", &file(cluster, from), &file(cluster, to)]).status().unwrap().success());
 }
 
-fn rename(cluster: &Cluster, names: &[(&str, &str)]) {
+pub fn rename(cluster: &Cluster, names: &[(&str, &str)]) {
     names.iter().for_each(|(from, to)| fs::rename(file(cluster, from), file(cluster, to)).unwrap());
 }
 
