@@ -57,18 +57,27 @@ impl Stage {
 
     /// Flips a bit of this record in the node's log file.
     fn corrupt(&self, node: u64, number: u64) {
+        self.corrupt_bytes(node, GROUP, &record(number)[..32]);
+    }
+
+    fn corrupt_bytes(&self, node: u64, group: GroupId, wanted: &[u8]) {
         let disk = self.world.machines()[&node].disk.clone();
-        let start = record(number)[..32].to_vec();
-        let found = disk.files().into_iter().filter(|path| path.starts_with("/data/groups/1")).find_map(|path| {
-            let byte = disk.read_raw(&path).windows(start.len()).position(|bytes| bytes == start)?;
-            Some((path, byte as u64))
-        });
-        let (path, byte) = found.expect("the log has the record");
+        let prefix = format!("/data/groups/{group}/segment-");
+        let found =
+            disk.files().into_iter().filter(|path| path.to_string_lossy().starts_with(&prefix)).find_map(|path| {
+                let byte = disk.read_raw(&path).windows(wanted.len()).position(|bytes| bytes == wanted)?;
+                Some((path, byte as u64))
+            });
+        let (path, byte) = found.expect("the log has these bytes");
         disk.flip_bit(path, byte, 0);
     }
 
     async fn verify(&self) -> Vec<(u64, ReplicaFault)> {
-        let verification = self.client.verify_replicas(GROUP, 20 * SECOND).await.unwrap();
+        self.verify_group(GROUP).await
+    }
+
+    async fn verify_group(&self, group: GroupId) -> Vec<(u64, ReplicaFault)> {
+        let verification = self.client.verify_replicas(group, 20 * SECOND).await.unwrap();
         let mut found: Vec<_> = verification.findings.iter().map(|finding| (finding.node.0, finding.fault)).collect();
         found.sort_by_key(|(node, _)| *node);
         found
@@ -138,6 +147,24 @@ fn corrupt_files_are_repaired_although_memory_has_their_records() {
             stage.assert_all_intact().await;
         });
     }
+}
+
+#[test]
+fn a_corrupt_log_of_the_catalog_is_repaired_before_a_restart_meets_it() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        // The writer rewrites its last block from memory, so more than a block must follow the corrupt entry.
+        for number in 0..30 {
+            let name = format!("needle-{number}-{}", "x".repeat(100));
+            stage.client.create_and_wait_active(&name, 1, StreamSettings::default()).await.unwrap();
+        }
+        for node in [1, 2] {
+            stage.corrupt_bytes(node, GroupId::CATALOG, b"needle-0-");
+        }
+        assert_eq!(stage.verify_group(GroupId::CATALOG).await, [(1, Repaired), (2, Repaired)]);
+        stage.assert_all_intact().await;
+        assert_eq!(stage.verify_group(GroupId::CATALOG).await, []);
+    });
 }
 
 #[test]

@@ -5,12 +5,14 @@
 //!
 //! | difference | consequence |
 //! |---|---|
+//! | an entry fails its checksum | that replica repairs its segment (`repair.rs`) |
 //! | readable records are zeroed | each such replica refills them from an intact one (`repair/refill.rs`) |
 //! | one replica of a data group differs from at least two others | it stops, and keeps its files (`quarantine.rs`) |
 //! | any other | it is reported, and nothing changes |
 //!
 //! Invariant: a replica that could not be compared is a finding, never a success.
 
+mod checksums;
 mod fingerprint;
 mod protocol;
 mod records;
@@ -64,7 +66,8 @@ pub enum Fault {
 }
 
 impl GroupReplica {
-    /// As the leader: compares the replicas' states. The result names the entries for [`GroupReplica::compare_records`].
+    /// As the leader: compares the replicas' states. The result names the entries for [`GroupReplica::compare_records`]:
+    /// all applied ones, because another replica's log may begin earlier than the leader's.
     pub async fn compare_states(self: &Arc<Self>) -> Result<Comparison, Unverified> {
         let mut step = Step::begin(self).await?;
         if step.compare_states(0).await.is_some()
@@ -72,7 +75,7 @@ impl GroupReplica {
         {
             step.resolve(difference).await;
         }
-        step.result.rest = step.entries_with_records();
+        step.result.rest = 0..step.entries_with_records().end;
         Ok(step.finish())
     }
 
@@ -85,7 +88,13 @@ impl GroupReplica {
         let mut step = Step::begin(self).await?;
         step.result.rest = entries;
         loop {
-            step.compare_piece().await?;
+            let rest = &step.result.rest;
+            let without_records = rest.start..rest.end.min(step.entries_with_records().start);
+            if without_records.is_empty() {
+                step.compare_piece().await?;
+            } else {
+                step.check_piece(without_records).await;
+            }
             // Any other finding may end this leadership, and must reach the caller first.
             let is_sound = step.result.findings.iter().all(|finding| finding.fault == Fault::Unchecked);
             if step.result.rest.is_empty() || !is_sound || Instant::now() >= until {
@@ -158,13 +167,14 @@ impl<'a> Step<'a> {
         self.result
     }
 
-    /// The applied entries that may have readable records.
+    /// The applied entries that may have readable records. The range ends after the last applied entry, even if it is empty.
     fn entries_with_records(&self) -> Range<u64> {
         let after = |index: Option<u64>| index.map_or(0, |index| index + 1);
         let LogIndex(first) = self.leader.log().first_index();
+        let LogIndex(applied) = *self.leader.applied().borrow();
         self.leader.with_state(|state| match state {
             super::State::Data(group) => after(group.trimmed_through()).max(first)..after(group.applied()),
-            super::State::Catalog(_) => 0..0,
+            super::State::Catalog(_) => applied + 1..applied + 1,
         })
     }
 

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Step, records, state};
+use super::{Step, checksums, records, state};
 use crate::peer::{Lane, LinkError, Refusal, UNKNOWN_FRAME};
 use crate::replication::GroupReplica;
 
@@ -31,6 +31,8 @@ pub(super) enum Request {
     Refill(Erased),
     /// Stops the replica.
     Quarantine { why: String },
+    /// Asks for [`checksums::Reply`].
+    Checksums { entries: Range<u64> },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -82,6 +84,7 @@ pub async fn answer(replica: &GroupReplica, body: &[u8]) -> Result<Bytes, Refusa
             replica.quarantine.begin(&why).await?;
             Vec::new()
         }
+        Request::Checksums { entries } => postcard::to_vec(&checksums::answer(replica, entries).await?)?,
     };
     Ok(reply.into())
 }

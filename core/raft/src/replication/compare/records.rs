@@ -182,7 +182,11 @@ pub(super) async fn answer(replica: &GroupReplica, entries: Range<u64>, leaders_
 }
 
 /// Reads what a restart would find, not what is in memory. Begins a repair if the entries can't be read twice.
-async fn read(replica: &GroupReplica, entries: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, ReadError> {
+pub(super) async fn read(
+    replica: &GroupReplica,
+    entries: Range<u64>,
+    bytes_max: usize,
+) -> Result<Vec<Entry>, ReadError> {
     let entries = LogIndex(entries.start)..LogIndex(entries.end);
     if let Ok(entries) = replica.log().read_from_files(entries.clone(), bytes_max).await {
         return Ok(entries);
