@@ -197,7 +197,7 @@ impl<'a> GroupObjects<'a> {
     }
 
     /// Makes `copy` have the evicted objects of `tier` and their manifests, as far as they are readable. Returns the lost ones, and those
-    /// that were copied with erased records. Returns `None` if some have expired since.
+    /// that were copied with erased records, now or earlier. Returns `None` if some have expired since.
     pub async fn copy(
         &self,
         tier: &Tier,
@@ -209,10 +209,18 @@ impl<'a> GroupObjects<'a> {
         // An earlier backup may have the last copy of the objects below a lost manifest.
         let is_hidden = |id: &u64| lost.iter().any(|(manifest, _)| manifest.ids().contains(&ObjectId(*id)));
         copy.objects.retain(|id, _| wanted.binary_search_by_key(id, |file| file.id.0).is_ok() || is_hidden(id));
-        wanted.retain(|file| !copy.objects.contains_key(&file.id.0));
+        copy.erased.retain(|id| copy.objects.contains_key(id));
         let mut errors = Errors::from_iter(lost.into_iter().map(|(manifest, error)| (manifest.file.id, error)));
+        // An object never changes, so its zeroes need no second download.
+        for file in wanted.iter().filter(|file| copy.erased.contains(&file.id.0)) {
+            errors.insert(file.id, ObjectError::corrupt(self.key(file.id), file, ERASED));
+        }
+        wanted.retain(|file| !copy.objects.contains_key(&file.id.0));
         let mut reads = stream::iter(wanted).map(|object| self.download(object)).buffered(AT_ONCE);
         while let Some((object, bytes, error)) = reads.next().await.transpose()? {
+            if bytes.is_some() && error.is_some() {
+                copy.erased.insert(object.id.0);
+            }
             errors.extend(error.map(|error| (object.id, error)));
             if let Some(bytes) = bytes {
                 let name = format!("{backup}-group-{}-{:012}.object", self.group, object.id.0);

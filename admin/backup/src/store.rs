@@ -42,7 +42,7 @@ const FORMAT: u32 = 1;
 const FORMAT_KEYED_END: u32 = 2;
 /// And with [`GroupCopy::objects`].
 const FORMAT_OBJECTS: u32 = 3;
-/// And with [`GroupCopy::lost`].
+/// And with [`GroupCopy::lost`] and [`GroupCopy::erased`].
 const FORMAT_LOST: u32 = 4;
 const FILES: &str = "files";
 const LIST: &str = ".json";
@@ -79,6 +79,9 @@ pub struct GroupCopy {
     /// The evicted objects and manifests that the cluster had lost. The backup lacks them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost: BTreeSet<u64>,
+    /// The copied objects that have zeroes instead of some records.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub erased: BTreeSet<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -151,13 +154,14 @@ impl GroupCopy {
             keyed_end: None,
             objects: BTreeMap::new(),
             lost: BTreeSet::new(),
+            erased: BTreeSet::new(),
         }
     }
 
     /// The oldest format of a backup's list that can describe this copy.
     fn format(&self) -> u32 {
         match self.keyed_end {
-            _ if !self.lost.is_empty() => FORMAT_LOST,
+            _ if !self.lost.is_empty() || !self.erased.is_empty() => FORMAT_LOST,
             _ if !self.objects.is_empty() => FORMAT_OBJECTS,
             Some(_) => FORMAT_KEYED_END,
             None => FORMAT,
@@ -495,5 +499,12 @@ mod tests {
         );
         assert_eq!(listed(&backup), golden.as_bytes());
         assert_eq!(serde_json::from_str::<Backup>(golden).unwrap(), backup);
+    }
+
+    #[test]
+    fn a_copy_with_erased_objects_has_golden_text() {
+        let group = GroupCopy { erased: BTreeSet::from([7]), ..GroupCopy::new(1) };
+        assert_eq!(serde_json::to_string(&group).unwrap(), r#"{"group":1,"start":null,"logs":[],"erased":[7]}"#);
+        assert_eq!(group.format(), FORMAT_LOST);
     }
 }

@@ -4,17 +4,22 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_backup::Store;
+use braid_backup::{Damage, Store};
 use braid_client::ReplicaFault::{self, Damaged, Diverged, Lost, Repaired, Unchecked};
 use braid_client::{GroupId, NodeId, Position, StreamSettings};
 use braid_env::bucket::sim::SimBucket;
 use braid_env::disk::sim::Survive;
 use braid_env::time;
+use braid_node::Node;
 use braid_node::config::NodeConfig;
-use braid_node::replication::GroupReplica;
+use braid_node::replication::{GroupHandle, GroupReplica};
+use braid_node::tier::format::{Built, ObjectBuilder};
+use braid_node::tier::object_key;
 use braid_sim::director::erase::erase_records;
 use braid_sim::inspect;
 use braid_sim::world::Crash;
+use braid_stream::tier::{Object, TierChanged, TierCommand, Watermarks};
+use braid_stream::{Applied, BatchView, ClusterId, GroupCommand, Offset};
 use futures_util::future::join;
 
 use crate::stage::{SECOND, Stage, play, record};
@@ -117,9 +122,54 @@ impl Stage {
         inspect::on_each(&self.world, &[1], back_up).await
     }
 
+    /// Makes a backup that may prune all others. Returns how many objects it reports as lost, and how many backups remain.
+    async fn back_up_and_prune(&self, bucket: &SimBucket) -> Vec<(usize, usize)> {
+        let back_up = |_, _| {
+            let client = self.client.clone();
+            let bucket = bucket.clone();
+            async move {
+                let open = || Store::in_bucket(bucket.clone(), "s3://backups");
+                let created = braid_backup::create(&client, open(), Some(1), |_, _, _| ()).await.unwrap();
+                let names = open().names().await.unwrap();
+                vec![(created.lost.len(), names.len())]
+            }
+        };
+        inspect::on_each(&self.world, &[1], back_up).await
+    }
+
     async fn evict_now(&self) {
         self.client.update_stream("s", StreamSettings::default().local_retention(Duration::ZERO)).await.unwrap();
     }
+}
+
+/// Moves the group's first record to an object that has zeroes in its place, as a faulty release did.
+async fn evict_zeroes(group: GroupHandle, cluster: ClusterId, bucket: SimBucket) {
+    let shard = group.state(|state| state.shards().next().unwrap().id);
+    let first = group.index().scan(GROUP, shard, Offset::ZERO, 1).unwrap()[0];
+    let entries = group.read_entries(first.log_index..first.log_index.next(), usize::MAX).await.unwrap();
+    let mut slice = entries[0].payload()[first.pos as usize..].to_vec();
+    let records = BatchView::of_slice(&slice).unwrap().records();
+    slice.truncate(records.end);
+    slice[records].fill(0);
+    let mut builder = ObjectBuilder::new(Watermarks::default(), 1 << 20, 1_000);
+    builder.push(&first, &slice);
+    let Built { object, content, ends } = builder.finish().unwrap();
+    // The leader's own job may abandon the prepared id.
+    let id = loop {
+        let prepared = group.propose(GroupCommand::Tier(TierCommand::Prepare)).await.unwrap();
+        let Applied::Tier(Ok(TierChanged::Prepared(id))) = prepared else { panic!("{prepared:?}") };
+        let object = Object { id, ..object };
+        let commit =
+            TierCommand::Commit { stream: shard.stream, object, starts: Watermarks::default(), ends: ends.clone() };
+        let committed = group.propose(GroupCommand::Tier(commit)).await.unwrap();
+        if matches!(committed, Applied::Tier(Ok(_))) {
+            break id;
+        }
+    };
+    bucket.set(&object_key(cluster, GROUP, id), Some(content.concat().into()));
+    let evict = TierCommand::Evict { stream: shard.stream, object: id, ends };
+    let evicted = group.propose(GroupCommand::Tier(evict)).await.unwrap();
+    assert!(matches!(evicted, Applied::Tier(Ok(_))), "{evicted:?}");
 }
 
 #[test]
@@ -268,6 +318,31 @@ fn a_replica_with_another_state_is_found_under_writes() {
         stage.restart().await;
         stage.lead(1).await;
         assert_eq!(join(stage.put(24..28), stage.verify()).await.1[0], (2, Diverged));
+    });
+}
+
+#[test]
+fn each_backup_reports_an_object_with_zeroes_and_prunes_nothing_until_the_loss_is_accepted() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        let backups = SimBucket::default();
+        assert_eq!(stage.back_up_and_prune(&backups).await, [(0, 1)]);
+        stage.lead(1).await;
+        let evict = |_, node: Arc<Node>| {
+            let group = node.groups().get(GROUP).unwrap();
+            let cluster = node.groups().catalog().unwrap().state(|catalog| catalog.cluster().unwrap().id);
+            let bucket = stage.world.bucket.clone();
+            async move {
+                evict_zeroes(group, cluster, bucket).await;
+                vec![()]
+            }
+        };
+        assert_eq!(inspect::on_each(&stage.world, &[1], evict).await.len(), 1);
+        assert_eq!(stage.back_up_and_prune(&backups).await, [(1, 2)]);
+        assert_eq!(stage.back_up_and_prune(&backups).await, [(1, 3)]);
+        let damage = Damage::find(&stage.client, "s", true).await.unwrap();
+        damage.accept().await.unwrap();
+        assert_eq!(stage.back_up_and_prune(&backups).await, [(1, 1)]);
     });
 }
 
