@@ -74,11 +74,15 @@ impl Client {
         while !rest.is_empty() {
             let mut step = self.verify_step(group, rest.clone()).await?;
             let began = Instant::now();
-            let damaged = step.damaged();
+            let mut damaged = step.damaged();
             while !step.damaged().is_empty() && began.elapsed() < repair_timeout {
                 time::sleep(REPAIR_POLL).await;
                 step.findings.retain(|finding| finding.fault == ReplicaFault::Diverged);
-                step.findings.extend(self.verify_again(group, rest.start..step.rest.start).await?);
+                // A step skips the leader's corrupt segment, so only a repetition finds the other replicas' damage in it.
+                let again = self.verify_again(group, rest.start..step.rest.start).await?;
+                step.findings.extend(again.findings);
+                step.bytes = step.bytes.max(again.bytes);
+                damaged.extend(step.damaged());
             }
             if !step.damaged().is_empty() {
                 repair_timeout = Duration::ZERO;
@@ -100,14 +104,15 @@ impl Client {
     }
 
     /// Compares all of these entries.
-    async fn verify_again(&self, group: GroupId, mut entries: Range<u64>) -> Result<Vec<ReplicaFinding>, Error> {
-        let mut findings = Vec::new();
+    async fn verify_again(&self, group: GroupId, mut entries: Range<u64>) -> Result<Verification, Error> {
+        let mut all = Verification::default();
         while !entries.is_empty() {
             let step = self.verify_step(group, entries).await?;
-            findings.extend(step.findings);
+            all.findings.extend(step.findings);
+            all.bytes += step.bytes;
             entries = step.rest;
         }
-        Ok(findings)
+        Ok(all)
     }
 
     async fn verify_step(&self, group: GroupId, entries: Range<u64>) -> Result<Step, Error> {

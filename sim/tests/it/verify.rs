@@ -22,7 +22,7 @@ use braid_stream::tier::{Object, TierChanged, TierCommand, Watermarks};
 use braid_stream::{Applied, BatchView, ClusterId, GroupCommand, Offset};
 use futures_util::future::join;
 
-use crate::stage::{SECOND, Stage, play, record};
+use crate::stage::{RECORD_BYTES, SECOND, Stage, play, record};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -197,6 +197,20 @@ fn corrupt_files_are_repaired_although_memory_has_their_records() {
             stage.assert_all_intact().await;
         });
     }
+}
+
+#[test]
+fn a_follower_is_named_too_if_the_leader_is_corrupt_in_the_same_segment() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        stage.corrupt(1, 12);
+        stage.corrupt(2, 12);
+        let verification = stage.client.verify_replicas(GROUP, 20 * SECOND).await.unwrap();
+        let found = Vec::from_iter(verification.findings.iter().map(|finding| (finding.node.0, finding.fault)));
+        assert_eq!(found, [(1, Repaired), (2, Repaired)]);
+        assert!(verification.bytes >= 20 * RECORD_BYTES, "{verification:?}");
+        stage.assert_all_intact().await;
+    });
 }
 
 #[test]
