@@ -149,8 +149,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Salvage(args) => return salvage::run(*args, format).await,
         command => command,
     };
-    let client =
-        if matches!(command, Command::Ready) { endpoints.connect_now().await? } else { endpoints.connect().await? };
+    let client = if matches!(command, Command::Ready) {
+        Endpoints { client_zone: None, ..endpoints.clone() }.connect_now().await?
+    } else {
+        endpoints.connect().await?
+    };
     match command {
         Command::Join(_) | Command::Salvage(_) => unreachable!("taken above"),
         Command::List => list(&client, format).await,
@@ -274,7 +277,7 @@ pub async fn safe_to_stop(args: SafeToStop, endpoints: &Endpoints, format: Forma
     }
 }
 
-/// `client` must be new: then it knows only the endpoints given, and no other nodes.
+/// `client` must be new, and have no zone: then it knows only the endpoints given, and no other nodes.
 async fn ready(client: &Client, format: Format) -> Result<(), Failure> {
     let mut all = true;
     for address in client.addresses() {

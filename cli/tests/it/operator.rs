@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use braid_jepsen::cluster::{BOUND, Cluster, KEY};
+use braid_jepsen::cluster::{BOUND, Cluster, KEY, command};
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
@@ -103,6 +103,16 @@ async fn a_node_is_stopped_and_replaced() {
     cluster.start_node(0);
     let said = cluster.ended(0).await;
     assert!(said.contains("node 1 was replaced by node 4") && said.contains("Keep this node stopped"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_health_check_asks_no_other_node_of_the_clients_zone() {
+    let cluster = Cluster::start(Path::new(BINARY), SETTINGS).await;
+    expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
+    let mut ready = command(BINARY);
+    ready.args(["node", "ready", "--client-zone=c", "--endpoint"]).arg(&cluster.endpoints()[0]);
+    let output = ready.env("BRAID_KEY", KEY).output().expect("the braid binary runs");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "node 1 in zone a is ready\n", "{output:?}");
 }
 
 /// Once, the command waited for ever.
