@@ -6,6 +6,7 @@
 //! read is retried at other nodes, for as long as the caller's patience lasts.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use braid_client::{Channel, Client, Position, SequenceNumber, ShardId};
@@ -54,13 +55,14 @@ impl Scan {
         on_gap: impl Fn(ShardId, u64) + Copy + Send + 'static,
     ) -> Vec<(ShardId, mpsc::Receiver<Page>)> {
         let permits = Arc::new(Semaphore::new(CONCURRENT));
+        let preferred = Arc::new(AtomicUsize::new(0));
         // Tasks must get their permits in the order of the shards: the caller may take the pages in that order.
         let mut receivers = Vec::new();
         let mut readers = Vec::new();
         for (shard, from) in shards {
             let (out, pages) = mpsc::channel(1);
             receivers.push((shard, pages));
-            readers.push((Reader::new(self.clone(), shard, from), out));
+            readers.push((Reader::new(self.clone(), shard, from, preferred.clone()), out));
         }
         tokio::spawn(async move {
             for (reader, out) in readers {
@@ -83,13 +85,17 @@ struct Reader {
     iterator: Option<String>,
     /// The iterator was replaced since the last page.
     renewed: bool,
+    /// The index of the endpoint to connect to, modulo their number. The readers share it, so that they don't wait for a
+    /// silent node one after the other.
+    preferred: Arc<AtomicUsize>,
+    /// The value of `preferred` when this reader connected.
     node: usize,
     channel: Option<BraidClient<Channel>>,
 }
 
 impl Reader {
-    fn new(scan: Scan, shard: ShardId, from: Position) -> Reader {
-        Reader { scan, shard, from, iterator: None, renewed: false, node: 0, channel: None }
+    fn new(scan: Scan, shard: ShardId, from: Position, preferred: Arc<AtomicUsize>) -> Reader {
+        Reader { scan, shard, from, iterator: None, renewed: false, preferred, node: 0, channel: None }
     }
 
     async fn run(mut self, out: mpsc::Sender<Page>, on_gap: impl Fn(ShardId, u64)) {
@@ -129,7 +135,9 @@ impl Reader {
     /// Reads the next page; gets a new iterator first if there is none.
     async fn page(&mut self) -> Result<v1::GetRecordsResponse, Status> {
         let mut node = self.connect()?;
-        let timeout = CALL_TIMEOUT.min(self.scan.patience);
+        // If the node is silent, half of the time must be left for another one.
+        let share = if self.scan.endpoints.len() > 1 { 2 } else { 1 };
+        let timeout = CALL_TIMEOUT.min(self.scan.patience / share);
         let shard_iterator = match &self.iterator {
             Some(iterator) => iterator.clone(),
             None => {
@@ -182,7 +190,7 @@ impl Reader {
             }
             _ => {
                 self.channel = None;
-                self.node += 1;
+                self.preferred.fetch_max(self.node + 1, Ordering::Relaxed);
                 if since_success < self.scan.patience {
                     return None;
                 }
@@ -196,6 +204,7 @@ impl Reader {
         let channel = match &self.channel {
             Some(channel) => channel.clone(),
             None => {
+                self.node = self.preferred.load(Ordering::Relaxed);
                 let address = &self.scan.endpoints[self.node % self.scan.endpoints.len()];
                 let channel = self.scan.client.channel(address);
                 let channel = channel.map_err(|e| Status::invalid_argument(e.to_string()))?;

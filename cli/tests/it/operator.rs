@@ -2,10 +2,13 @@
 #![allow(clippy::too_many_lines)] // a long story
 
 use std::io::Read;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use braid_admin::scan::Scan;
+use braid_client::Position;
 use braid_jepsen::cluster::{BOUND, Cluster, KEY, command};
 use flate2::read::GzDecoder;
 use serde_json::Value;
@@ -113,6 +116,32 @@ async fn a_health_check_asks_no_other_node_of_the_clients_zone() {
     ready.args(["node", "ready", "--client-zone=c", "--endpoint"]).arg(&cluster.endpoints()[0]);
     let output = ready.env("BRAID_KEY", KEY).output().expect("the braid binary runs");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "node 1 in zone a is ready\n", "{output:?}");
+}
+
+/// `braid get` reads with a scan, which begins at the node in the client's zone.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_leaves_a_silent_node_in_time_and_for_all_shards() {
+    let dir = tempfile::tempdir().expect("a directory for the node");
+    let data_dirs = vec![dir.path().join("node-1")];
+    let cluster = Cluster::start_in(Path::new(BINARY), SETTINGS, dir, data_dirs).await;
+    expect(0, &cluster, &["stream", "create", "s", "--shards", "24"]);
+    expect(0, &cluster, &["put", "s", "record"]);
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let endpoints = vec![silent.local_addr().expect("an address").to_string(), cluster.endpoints().remove(0)];
+    let scan =
+        Scan { client: cluster.client().await, endpoints, patience: Duration::from_secs(10), stream: "s".into() };
+    let shards = scan.client.list_shards("s").await.expect("the shards");
+
+    let mut records = 0;
+    for (_, mut pages) in scan.shards(shards.iter().map(|shard| (shard.id, Position::TrimHorizon)).collect()) {
+        while let Some(page) = pages.recv().await {
+            records += page.expect("a page from the other node").len();
+        }
+    }
+    assert_eq!(records, 1);
+    silent.set_nonblocking(true).expect("an open socket");
+    let connections = silent.incoming().take_while(Result::is_ok).count();
+    assert!(connections < shards.len(), "{connections} readers have waited for the silent node");
 }
 
 /// Once, the command waited for ever.
