@@ -2,9 +2,10 @@
 //!
 //! A Kinesis client's call has only a few records for each shard. Together they shrink three times as much as their slices will.
 
+use braid_proto::codec::check_fields;
 use braid_proto::v1;
 use braid_stream::compression;
-use prost::Message;
+use prost::{Message, Name};
 
 use crate::call::Error;
 
@@ -55,7 +56,9 @@ fn compress(message: &impl Message) -> Option<v1::CompressedMessage> {
     Some(v1::CompressedMessage { frame, plain_bytes: plain.len() as u32 })
 }
 
-fn decompress<M: Message + Default>(compressed: &v1::CompressedMessage) -> Result<M, String> {
+fn decompress<M: Name + Default>(compressed: &v1::CompressedMessage) -> Result<M, String> {
     let plain = compression::decompress(&compressed.frame, compressed.plain_bytes as usize);
-    M::decode(plain.map_err(|why| why.to_string())?).map_err(|why| why.to_string())
+    let plain = plain.map_err(|why| why.to_string())?;
+    check_fields::<M>(&plain).map_err(|status| status.message().to_owned())?;
+    M::decode(plain).map_err(|why| why.to_string())
 }

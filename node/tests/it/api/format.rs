@@ -195,6 +195,12 @@ async fn bad_frames_and_bad_metadata_are_refused_by_name_and_store_nothing() {
         assert!(detail(&status).field == "metadata" && status.message().contains(why), "{status:?}");
     }
 
+    // So many headers are not even decoded.
+    let metadata = v1::RecordMetadata { headers: vec![v1::Header::default(); 100_000], ..Default::default() };
+    let request = v1::PutRecordRequest { metadata: Some(Box::new(metadata)), ..put("s", "k", "data") };
+    let status = client.put_record(request).await.unwrap_err();
+    assert!(status.message().contains("more than 65536 fields"), "{status:?}");
+
     let compressed = Some(v1::CompressedMessage::default());
     let request = v1::PutRecordsRequest { stream_name: "s".into(), compressed, ..Default::default() };
     assert_eq!(detail(&client.put_records(request).await.unwrap_err()).field, "compressed");
