@@ -3,8 +3,10 @@
 import asyncio
 import pickle
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from types import SimpleNamespace
 
 import braid
 import pytest
@@ -81,10 +83,26 @@ def test_a_client_finds_the_endpoint_in_its_zone(cluster, stream):
             def is_in_zone(client=client, index=index):
                 client.streams()
                 transport = client._inner._transport
-                return transport._current == index and cluster.endpoints[index] not in transport._in_other_zones
+                return transport._current == index and not transport._is_avoided(cluster.endpoints[index])
 
             wait_for(f"the endpoint in zone {zone}", is_in_zone)
             assert sorted(stored(client.stream(stream.name))) == list(range(10))
+
+
+def test_a_client_finds_its_zone_after_the_nodes_are_upgraded(cluster, monkeypatch):
+    with cluster.client(zone="z0") as client:
+        transport = client._inner._transport
+        transport._current = 0
+
+        def calls_its_zone():
+            client.streams()
+            return transport._current == 0
+
+        with monkeypatch.context() as old_nodes:
+            old_nodes.setattr(braid._transport, "_ZONE_HEADER", "absent")
+            wait_for("the client has left the node that names no zone", lambda: not calls_its_zone())
+        monkeypatch.setattr(braid._transport, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 60))
+        wait_for("the client is back a minute later", calls_its_zone)
 
 
 def test_calls_pass_over_dead_and_frozen_nodes(cluster, stream):

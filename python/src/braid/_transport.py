@@ -42,6 +42,8 @@ _CONNECT_TIMEOUT = 3.0
 _ZONE_HEADER = "braid-zone"
 # How long to stay outside the client's zone after an endpoint there has failed.
 _AVOID_TIME = 10.0
+# How long to believe that an endpoint is in another zone. Nodes before 0.3.0 name no zone, and may be upgraded.
+_OTHER_ZONE_TIME = 60.0
 # A watch has an event at least every 5 s.
 _SILENCE_MAX = 12.0
 # A node serves 1,024 calls of a connection at a time. Reads must leave room for the others.
@@ -88,7 +90,6 @@ class Transport:
             self._metadata = (("authorization", f"Basic {base64.b64encode(settings.key.encode()).decode()}"),)
         if settings.zone:
             self._metadata += ((_ZONE_HEADER, settings.zone),)
-        self._in_other_zones: set[str] = set()
         self._avoided_until: dict[str, float] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
@@ -129,8 +130,9 @@ class Transport:
         try:
             call = method(request, timeout=deadline - time.monotonic(), metadata=self._metadata)
             result = await call
-            if self.settings.zone and (await call.initial_metadata()).get(_ZONE_HEADER) != self.settings.zone:
-                self._in_other_zones.add(address)
+            if self.settings.zone:
+                is_in_zone = (await call.initial_metadata()).get(_ZONE_HEADER) == self.settings.zone
+                self._avoided_until[address] = 0.0 if is_in_zone else time.monotonic() + _OTHER_ZONE_TIME
             return result
         except grpc.aio.AioRpcError as error:
             raise self._failed(address, call_error(error, address, is_write=effect is not Effect.NONE)) from None
@@ -173,13 +175,15 @@ class Transport:
     def _choose_address(self) -> str:
         """The current endpoint. If that is in another zone, a connected one that may be in the client's replaces it."""
         addresses = self.settings.addresses
-        if addresses[self._current] in self._in_other_zones:
+        if self.settings.zone and self._is_avoided(addresses[self._current]):
             for index, address in enumerate(addresses):
-                is_avoided = time.monotonic() < self._avoided_until.get(address, 0.0)
-                if address not in self._in_other_zones and not is_avoided and self._is_connected(address):
+                if not self._is_avoided(address) and self._is_connected(address):
                     self._current = index
                     break
         return addresses[self._current]
+
+    def _is_avoided(self, address: str) -> bool:
+        return time.monotonic() < self._avoided_until.get(address, 0.0)
 
     def _is_connected(self, address: str) -> bool:
         """Whether it is an endpoint with a connection. If there is none yet, one is begun."""
