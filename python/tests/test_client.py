@@ -105,6 +105,14 @@ def test_a_client_finds_its_zone_after_the_nodes_are_upgraded(cluster, monkeypat
         wait_for("the client is back a minute later", calls_its_zone)
 
 
+def test_the_command_that_reads_fields_gets_the_clients_zone(cluster, stream, monkeypatch, tmp_path):
+    (tmp_path / "braid").write_text('#!/bin/sh\necho "in zone $BRAID_CLIENT_ZONE" >&2\nexit 1\n')
+    (tmp_path / "braid").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with cluster.client(zone="z1") as client, pytest.raises(braid.BraidError, match="in zone z1"):
+        client.stream(stream.name).to_arrow(fields=True)
+
+
 def test_calls_pass_over_dead_and_frozen_nodes(cluster, stream):
     endpoints = [f"127.0.0.1:{free_port()}", *cluster.endpoints]
     with braid.Client(endpoints, timeout=BOUND_S, request_timeout=2) as client:

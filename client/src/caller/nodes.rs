@@ -91,12 +91,11 @@ impl Nodes {
 
     /// Replaces the nodes in the client's zone with `addresses`, which are separated by commas.
     pub fn learn_zone(&self, addresses: &str) {
-        if self.is_closed {
-            return;
-        }
-        let in_zone = &mut self.lock().in_zone;
-        let addresses = addresses.split_terminator(',').take(ADDRESSES_MAX);
-        in_zone.retain(|known, _| addresses.clone().any(|address| address == known));
+        let mut state = self.lock();
+        let State { known, in_zone, .. } = &mut *state;
+        let is_allowed = |address: &&str| !self.is_closed || known.iter().any(|endpoint| endpoint == address);
+        let addresses = addresses.split_terminator(',').take(ADDRESSES_MAX).filter(is_allowed);
+        in_zone.retain(|kept, _| addresses.clone().any(|address| address == kept));
         for address in addresses {
             if !in_zone.contains_key(address) {
                 in_zone.insert(address.to_owned(), None);
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_list_follows_only_the_leaders_that_it_has() {
+    fn a_closed_list_follows_only_the_leaders_and_zone_nodes_that_it_has() {
         let mut nodes = Nodes::new(vec!["a".into(), "b".into()], 0);
         nodes.is_closed = true;
         nodes.learn_leader(GroupId(1), "b");
@@ -200,6 +199,8 @@ mod tests {
         let now = Instant::now();
         assert_eq!([1, 2].map(|group| nodes.address_for(Some(GroupId(group)), now)), ["b", "a"]);
         assert_eq!(nodes.address_in_zone(None, now), None);
+        nodes.learn_zone("b,elsewhere");
+        assert_eq!(nodes.address_in_zone(Some(GroupId(3)), now).unwrap(), "b");
     }
 
     #[test]

@@ -61,13 +61,15 @@ async def _run(settings: Settings, directory: Path, arguments: list[str]) -> lis
     program = shutil.which("braid")
     if program is None:
         raise FileNotFoundError("fields=True needs the braid command on PATH")
-    replaced = ("BRAID_KEY", "BRAID_KEY_FILE", "BRAID_CA")
+    replaced = ("BRAID_KEY", "BRAID_KEY_FILE", "BRAID_CA", "BRAID_CLIENT_ZONE")
     environment = {name: value for name, value in os.environ.items() if name not in replaced}
     scheme = "https://" if settings.ca_pem else ""
     environment["BRAID_ENDPOINT"] = ",".join(scheme + address for address in settings.addresses)
     environment["TMPDIR"] = str(directory)
     if settings.key:
         environment["BRAID_KEY"] = settings.key
+    if settings.zone:
+        environment["BRAID_CLIENT_ZONE"] = settings.zone
     if settings.ca_pem:
         (directory / "@ca.pem").write_bytes(settings.ca_pem)
         environment["BRAID_CA"] = "@ca.pem"

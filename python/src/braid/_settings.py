@@ -60,7 +60,7 @@ class Settings:
         if key and not ca_pem and not all(_is_loopback(endpoint["host"]) for endpoint in parsed):
             raise ValueError("an access key is not sent in clear text: use endpoints that begin with https://")
         addresses = tuple(f"{endpoint['host']}:{endpoint['port']}" for endpoint in parsed)
-        return cls(addresses, ca_pem, key, timeout, request_timeout, _load_zone(zone))
+        return cls(addresses, ca_pem, key, timeout, request_timeout, load_zone(zone))
 
 
 def _parse_endpoint(text: str) -> re.Match[str]:
@@ -103,7 +103,8 @@ def _load_key(key: str | None, file: File | None) -> str | None:
     return key
 
 
-def _load_zone(zone: str | None) -> str | None:
+def load_zone(zone: str | None = None) -> str | None:
+    """The given zone, or that of this process's environment."""
     if zone is None:
         zone = os.environ.get("BRAID_CLIENT_ZONE") or None
     if zone is not None and not _ZONE.fullmatch(zone):

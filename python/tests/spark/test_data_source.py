@@ -5,6 +5,7 @@ from datetime import datetime, timezone
 
 import pytest
 from braid.spark import BraidDataSource
+from braid.spark._options import Options
 from counting import assert_once_and_in_order, reshard, stored, write
 from manual import examples
 from pyspark.sql.types import StructType
@@ -119,6 +120,14 @@ def test_a_bad_option_is_the_only_error_of_a_streaming_read(spark, cluster, stre
     with pytest.raises(Exception, match=message) as raised:
         frame.writeStream.format("noop").trigger(**trigger).start().awaitTermination(120)
     assert "UnboundLocalError" not in str(raised.value)
+
+
+def test_a_task_connects_in_its_own_zone_and_not_the_drivers(monkeypatch):
+    monkeypatch.setenv("BRAID_CLIENT_ZONE", "driver")
+    target = Options({"stream": "s"}).target()
+    monkeypatch.setenv("BRAID_CLIENT_ZONE", "executor")
+    with target.connect() as transport:
+        assert transport.settings.zone == "executor"
 
 
 def test_bad_schemas_and_overwriting_are_refused():

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from braid._options import check_count
 from braid._portal import run
 from braid._positions import Start, starting_position
-from braid._settings import Settings
+from braid._settings import Settings, load_zone
 from braid._transport import Transport
 from braid.v1 import braid_pb2 as v1
 
@@ -28,7 +28,8 @@ class Target:
 
     @contextmanager
     def connect(self) -> Iterator[Transport]:
-        transport = Transport(self.settings)
+        # An executor may be in another zone than the driver.
+        transport = Transport(replace(self.settings, zone=load_zone()))
         try:
             yield transport
         finally:
