@@ -1,6 +1,9 @@
 //! One producer for each stream that the gateway writes to. They batch the records of all connections.
+//!
+//! Invariant: a producer is flushed before it is replaced. Otherwise its successor's records could overtake its own.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,17 +17,22 @@ use crate::refusal::Refusal;
 pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 pub const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
-/// An append holds the read lock until the producer has its record. Replacing the producer takes the write lock.
-type Slot = Arc<OnceCell<RwLock<Producer>>>;
+#[derive(Default)]
+struct Slot {
+    /// An append holds the read lock until the producer has its record. Replacing the producer takes the write lock.
+    producer: OnceCell<RwLock<Producer>>,
+    /// A node has refused a record for good, so the stream may have a lower limit than the producer knows.
+    is_outdated: AtomicBool,
+}
 
 pub struct Producers {
     client: Client,
-    by_stream: Arc<Mutex<HashMap<String, Slot>>>,
+    by_stream: Mutex<HashMap<String, Arc<Slot>>>,
 }
 
 impl Producers {
     pub fn new(client: Client) -> Producers {
-        Producers { client, by_stream: Arc::default() }
+        Producers { client, by_stream: Mutex::default() }
     }
 
     /// Waits for buffer space, and so keeps the order of calls. The second future waits until two zones have the record.
@@ -37,7 +45,10 @@ impl Producers {
         let slot =
             known.unwrap_or_else(|| self.by_stream.lock().unwrap().entry(stream.to_owned()).or_default().clone());
         let open = || async { self.open(stream).await.map(RwLock::new) };
-        let shared = slot.get_or_try_init(open).await?;
+        let shared = slot.producer.get_or_try_init(open).await?;
+        if slot.is_outdated.load(Ordering::Relaxed) {
+            Box::pin(self.renew(stream, shared, &slot.is_outdated)).await?;
+        }
         let producer = shared.read().await;
         let first_try = headers::reserve(&producer, record.clone()).await.map(|(permit, record)| permit.put(record));
         drop(producer);
@@ -45,13 +56,28 @@ impl Producers {
             Ok(put) => put,
             Err(_) => Box::pin(self.put_with_successor(stream, shared, record)).await?,
         };
-        // A stream that is deleted and made again needs a new producer.
-        let by_stream = self.by_stream.clone();
-        let discard = move |error: braid_client::Error| {
-            by_stream.lock().unwrap().retain(|_, other| !Arc::ptr_eq(other, &slot));
-            Refusal::from(error)
-        };
-        Ok(async move { put.await.map_err(|failed| discard(failed.into())) })
+        Ok(async move {
+            let outcome = put.await.map_err(|failed| Refusal::from(braid_client::Error::from(failed)));
+            if matches!(outcome, Err(Refusal::Failed(_))) {
+                slot.is_outdated.store(true, Ordering::Relaxed);
+            }
+            outcome
+        })
+    }
+
+    /// Replaces an outdated producer, unless another append has done that meanwhile.
+    async fn renew(
+        &self,
+        stream: &str,
+        shared: &RwLock<Producer>,
+        is_outdated: &AtomicBool,
+    ) -> Result<(), braid_client::Error> {
+        let mut producer = shared.write().await;
+        if is_outdated.load(Ordering::Relaxed) {
+            replace(&mut producer, self.open(stream).await?).await;
+            is_outdated.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// A producer keeps the limits that its stream had when it was opened. If a new one takes the record, it replaces the old one.
@@ -64,9 +90,7 @@ impl Producers {
         let successor = self.open(stream).await?;
         let (permit, record) = headers::reserve(&successor, record).await?;
         let mut producer = shared.write().await;
-        // Otherwise the successor's records could overtake those that still wait here.
-        producer.flush().await;
-        *producer = successor.clone();
+        replace(&mut producer, successor.clone()).await;
         Ok(permit.put(record))
     }
 
@@ -77,4 +101,9 @@ impl Producers {
         let options = options.max_in_flight_per_group(1).max_buffered_bytes(BUFFERED_BYTES_MAX);
         Box::pin(self.client.producer(stream, options)).await
     }
+}
+
+async fn replace(producer: &mut Producer, successor: Producer) {
+    producer.flush().await;
+    *producer = successor;
 }

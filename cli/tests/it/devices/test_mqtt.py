@@ -249,6 +249,23 @@ def a_raised_record_limit_applies_at_once_and_keeps_the_order() -> None:
     equal([record["n"] for record in fleet.records("roomy")], list(range(6)))
 
 
+def a_refused_record_keeps_the_order_of_the_others() -> None:
+    rule("narrow", "SELECT * FROM 'narrow/+'", "--key narrow")
+    device = thing("counter")
+    equal(device.publish("narrow/counter", {"n": 0}), "Success")
+    run("braid stream update narrow --max-record-bytes 4KiB --write-records 4")
+
+    def send(*payloads: dict[str, object]) -> list[int]:
+        return [device.client.publish("narrow/counter", json.dumps(payload), qos=1).mid for payload in payloads]
+
+    # The stream's rate keeps these in the producer until after a node has refused the large one.
+    large, *waiting = send({"pad": "x" * 6_000}, *({"n": n} for n in range(1, 17)))
+    equal(device.wait(large), "Success")
+    waiting += send(*({"n": n} for n in range(17, 21)))
+    equal([device.wait(packet_id) for packet_id in waiting], ["Success"] * 20)
+    equal([record["n"] for record in fleet.records("narrow") if "n" in record], list(range(21)))
+
+
 def retained_messages_are_kept_within_a_quota():
     lamp = thing("lamp", port=second.mqtt)
     for topic in "room/lamp", "room/lamp/a", "room/lamp/b":
@@ -590,6 +607,7 @@ TOGETHER = [
     messages_cross_gateways_with_their_properties,
     properties_become_headers_and_never_cost_the_message,
     a_raised_record_limit_applies_at_once_and_keeps_the_order,
+    a_refused_record_keeps_the_order_of_the_others,
     retained_messages_are_kept_within_a_quota,
     a_session_resumes_on_another_gateway,
     a_slow_subscriber_loses_nothing,
