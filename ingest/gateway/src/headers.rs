@@ -2,14 +2,36 @@
 //!
 //! Invariant: headers never keep a message from being stored. The gateway leaves out those that don't fit, and counts them.
 
-use std::sync::Once;
+use std::sync::{Mutex, Once};
+use std::time::Duration;
 
 use braid_client::{Error, Metadata, Permit, Producer, PutRecord};
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::message::Message;
 
 const CONTENT_TYPE: &str = "content-type";
+/// The time between two checks of a stream's limit, and the longest that one may delay its message.
+pub const LIMIT_CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// Paces the checks whether a stream has room for headers by now. A device may exceed the limit with every message.
+#[derive(Default)]
+pub struct LimitChecks {
+    last: Mutex<Option<Instant>>,
+}
+
+impl LimitChecks {
+    /// Returns true at most once in each period.
+    pub fn take_turn(&self) -> bool {
+        let mut last = self.last.lock().unwrap();
+        let is_due = last.is_none_or(|at| at.elapsed() >= LIMIT_CHECK_PERIOD);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}
 
 /// The headers of the record that a rule makes of `message`. The content type describes only an unchanged payload.
 pub fn from_message(message: &Message, data: &[u8]) -> Metadata {

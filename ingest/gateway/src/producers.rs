@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use braid_client::{Ack, Client, Producer, ProducerOptions, PutFuture, PutRecord};
 use tokio::sync::{OnceCell, RwLock};
+use tokio::time::timeout;
 
-use crate::headers;
+use crate::headers::{self, LIMIT_CHECK_PERIOD, LimitChecks};
 use crate::refusal::Refusal;
 
 /// After this the connection is closed, and the device sends the message again.
@@ -23,6 +24,7 @@ struct Slot {
     producer: OnceCell<RwLock<Producer>>,
     /// A node has refused a record for good, so the stream may have a lower limit than the producer knows.
     is_outdated: AtomicBool,
+    limit_checks: LimitChecks,
 }
 
 pub struct Producers {
@@ -50,11 +52,11 @@ impl Producers {
             Box::pin(self.renew(stream, shared, &slot.is_outdated)).await?;
         }
         let producer = shared.read().await;
-        let first_try = headers::reserve(&producer, record.clone()).await.map(|(permit, record)| permit.put(record));
+        let first_try = producer.reserve(&record).await.map(|permit| permit.put(record.clone()));
         drop(producer);
         let put = match first_try {
             Ok(put) => put,
-            Err(_) => Box::pin(self.put_with_successor(stream, shared, record)).await?,
+            Err(_) => Box::pin(self.put_refused(stream, shared, &slot.limit_checks, record)).await?,
         };
         Ok(async move {
             let outcome = put.await.map_err(|failed| Refusal::from(braid_client::Error::from(failed)));
@@ -80,13 +82,29 @@ impl Producers {
         Ok(())
     }
 
-    /// A producer keeps the limits that its stream had when it was opened. If a new one takes the record, it replaces the old one.
-    async fn put_with_successor(
+    /// A producer keeps the limits that its stream had when it was opened. If a new one takes more of the record, it replaces the
+    /// old one.
+    async fn put_refused(
         &self,
         stream: &str,
         shared: &RwLock<Producer>,
+        limit_checks: &LimitChecks,
         record: PutRecord,
     ) -> Result<PutFuture, braid_client::Error> {
+        if !record.metadata().is_empty()
+            && limit_checks.take_turn()
+            && let Ok(Ok(successor)) = timeout(LIMIT_CHECK_PERIOD, self.open(stream)).await
+            && let Ok(permit) = successor.reserve(&record).await
+        {
+            let mut producer = shared.write().await;
+            replace(&mut producer, successor.clone()).await;
+            return Ok(permit.put(record));
+        }
+        let producer = shared.read().await;
+        if let Ok((permit, record)) = headers::reserve(&producer, record.clone()).await {
+            return Ok(permit.put(record));
+        }
+        drop(producer);
         let successor = self.open(stream).await?;
         let (permit, record) = headers::reserve(&successor, record).await?;
         let mut producer = shared.write().await;

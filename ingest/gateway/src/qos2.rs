@@ -18,11 +18,11 @@ use braid_env::random;
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
-use crate::headers;
+use crate::headers::{self, LIMIT_CHECK_PERIOD, LimitChecks};
 use crate::message::Envelope;
 use crate::producers::{BUFFERED_BYTES_MAX, DELIVERY_TIMEOUT};
 use crate::refusal::Refusal;
@@ -104,6 +104,7 @@ struct Writer {
     name: String,
     /// The stream's limit when the producer was opened. The producer takes no larger record.
     record_bytes_max: u64,
+    limit_checks: LimitChecks,
     queue: Mutex<Queue>,
     failure: Failure,
 }
@@ -263,7 +264,8 @@ impl Writers {
             let (sender, receiver) = mpsc::unbounded_channel();
             tokio::spawn(write_in_order(producer, receiver, failure.clone()));
             let queue = Mutex::new(Queue { last_number: 0, sender });
-            Ok(Arc::new(Writer { stream: stream.to_owned(), name, record_bytes_max, queue, failure }))
+            let limit_checks = LimitChecks::default();
+            Ok(Arc::new(Writer { stream: stream.to_owned(), name, record_bytes_max, limit_checks, queue, failure }))
         };
         slot.get_or_try_init(start).await.cloned()
     }
@@ -280,6 +282,7 @@ impl Writers {
         // Headers don't count, because `headers::reserve` leaves them out if it must.
         let bytes = (record.partition_key().len() + record.data().len()) as u64;
         if bytes <= writer.record_bytes_max {
+            self.end_if_headers_fit_now(writer, bytes + record.metadata().as_bytes().len() as u64).await;
             return Ok(());
         }
         // If the limit was raised, the record ends this producer. Its client sends it again, and the next producer takes it.
@@ -288,6 +291,17 @@ impl Writers {
             return Err(Refusal::Failed(format!("a record of {bytes} bytes exceeds the stream's {max}")));
         }
         Ok(())
+    }
+
+    /// Ends a writer that would leave out a record's headers only because it does not know that the limit was raised.
+    async fn end_if_headers_fit_now(&self, writer: &Writer, bytes: u64) {
+        if bytes > writer.record_bytes_max
+            && writer.limit_checks.take_turn()
+            && let Ok(Ok(max)) = timeout(LIMIT_CHECK_PERIOD, self.record_bytes_max(&writer.stream)).await
+            && bytes <= max
+        {
+            let _ = writer.failure.set((Instant::now(), Refusal::Unavailable("the stream's limit was raised".into())));
+        }
     }
 
     async fn record_bytes_max(&self, stream: &str) -> Result<u64, Refusal> {
@@ -322,6 +336,9 @@ impl Writers {
 async fn write_in_order(producer: Producer, mut queue: mpsc::UnboundedReceiver<Queued>, failure: Failure) {
     while let Some(Queued { append: Append { record, done }, is_saved }) = queue.recv().await {
         let Ok(is_saved) = is_saved.await else { break };
+        if failure.get().is_some() {
+            break;
+        }
         if !is_saved {
             continue;
         }

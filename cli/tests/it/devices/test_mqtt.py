@@ -62,6 +62,15 @@ def rule(name, sql, flags=""):
     run(f'braid rule create {name} "{sql}" --stream {name} {flags}')
 
 
+def stores_large_header(device: Device, stream: str, qos: int) -> bool | None:
+    """Publishes a message that exceeds 4 KiB only with its header. None if the stream gets no record."""
+    before = len(fleet.records(stream))
+    sent = properties(PacketTypes.PUBLISH, UserProperty=[("large", "x" * 5_000)])
+    device.publish(f"{stream}/{stream}", {}, qos, properties=sent)
+    added = run(f"braid get {stream} -o json").splitlines()[before:]
+    return bool(json.loads(added[0]).get("headers")) if added else None
+
+
 def post(url, body, context=None, **headers):
     try:
         return urllib.request.urlopen(urllib.request.Request(url, body, headers), context=context).status
@@ -264,6 +273,22 @@ def a_refused_record_keeps_the_order_of_the_others() -> None:
     waiting += send(*({"n": n} for n in range(17, 21)))
     equal([device.wait(packet_id) for packet_id in waiting], ["Success"] * 20)
     equal([record["n"] for record in fleet.records("narrow") if "n" in record], list(range(21)))
+
+
+def a_raised_record_limit_makes_room_for_headers() -> None:
+    def check(name: str, qos: int) -> None:
+        rule(name, f"SELECT * FROM '{name}/+'")
+        run(f"braid stream update {name} --max-record-bytes 4KiB")
+        device = thing(name)
+        equal(stores_large_header(device, name, qos), False)
+        run(f"braid stream update {name} --max-record-bytes 1MiB")
+        if qos == 2:
+            eventually("the end of the producer", lambda: stores_large_header(device, name, qos) is None)
+            device = Device(fleet, name, first)
+        eventually("a record with its header", lambda: stores_large_header(device, name, qos))
+
+    check("wider1", 1)
+    check("wider2", 2)
 
 
 def retained_messages_are_kept_within_a_quota():
@@ -608,6 +633,7 @@ TOGETHER = [
     properties_become_headers_and_never_cost_the_message,
     a_raised_record_limit_applies_at_once_and_keeps_the_order,
     a_refused_record_keeps_the_order_of_the_others,
+    a_raised_record_limit_makes_room_for_headers,
     retained_messages_are_kept_within_a_quota,
     a_session_resumes_on_another_gateway,
     a_slow_subscriber_loses_nothing,
