@@ -1,6 +1,7 @@
 //! Makes a record's headers of a message's MQTT 5 properties.
 //!
 //! Invariant: headers never keep a message from being stored. The gateway leaves out those that don't fit, and counts them.
+//! The one exception is a limit that was lowered after the producer was opened: a node then refuses the whole record.
 
 use std::sync::{Mutex, Once};
 use std::time::Duration;

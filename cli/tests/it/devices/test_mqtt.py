@@ -291,6 +291,15 @@ def a_raised_record_limit_makes_room_for_headers() -> None:
     check("wider2", 2)
 
 
+def a_gateway_learns_a_lowered_record_limit() -> None:
+    rule("lowered", "SELECT * FROM 'lowered/+'")
+    device = thing("lowered")
+    equal(stores_large_header(device, "lowered", 1), True)
+    run("braid stream update lowered --max-record-bytes 4KiB")
+    eventually("a node's refusal", lambda: stores_large_header(device, "lowered", 1) is None)
+    equal(stores_large_header(device, "lowered", 1), False)
+
+
 def retained_messages_are_kept_within_a_quota():
     lamp = thing("lamp", port=second.mqtt)
     for topic in "room/lamp", "room/lamp/a", "room/lamp/b":
@@ -634,6 +643,7 @@ TOGETHER = [
     a_raised_record_limit_applies_at_once_and_keeps_the_order,
     a_refused_record_keeps_the_order_of_the_others,
     a_raised_record_limit_makes_room_for_headers,
+    a_gateway_learns_a_lowered_record_limit,
     retained_messages_are_kept_within_a_quota,
     a_session_resumes_on_another_gateway,
     a_slow_subscriber_loses_nothing,
