@@ -202,6 +202,22 @@ class BadItems(unittest.TestCase):
         for suffix in "pem", "key":
             (fleet.home / f"again/hub.{suffix}").replace(fleet.home / f"hub.{suffix}")
 
+    def test_no_message_overtakes_one_that_did_not_reach_its_producers(self) -> None:
+        run("braid thing create stuck --policy all-topics")
+
+        def publish_both() -> list[object]:
+            device = self.device("stuck")
+            # With QoS 2, the gateway takes the next packet that has arrived before it looks at any receipt.
+            sent = [device.client.publish("tele/stuck/n", json.dumps({"n": n}), 2, retain=n == 1) for n in (1, 2)]
+            return [device.wait(message.mid) for message in sent]
+
+        # Each attempt to count the retained message conflicts with this unreadable sum, until the gateway gives up.
+        put("retained-cost", "stuck/", "unreadable")
+        self.assertEqual(publish_both(), [None, None])
+        table.delete_item(TableName=STORE, Key=key("retained-cost", "stuck/"))
+        self.assertEqual(publish_both(), ["Success"] * 2)
+        self.assertEqual([record["n"] for record in fleet.records("open") if record["id"] == "stuck"], [1, 2])
+
     def test_items_of_a_later_version_fail_alone(self):
         run("braid thing create alien ruled")
         alien, app = self.device("alien"), self.device("app", "later/#")
