@@ -1,6 +1,7 @@
 """Manual commits, rebalancing callbacks, and members that have to leave."""
 
 import asyncio
+import contextlib
 import threading
 from datetime import datetime, timedelta, timezone
 
@@ -141,6 +142,47 @@ def test_closing_the_client_revokes_in_the_callers_thread(cluster, new_stream):
     with cluster.client() as client:
         member = client.stream(stream.name).group("billing", auto_commit=False, on_revoke=lambda _: member.commit())
         batch = member.poll(BOUND_S)
+    assert committed(stream) == batch.records[-1].sequence_number
+
+
+@pytest.mark.parametrize("auto_commit", [False, True])
+@pytest.mark.parametrize("closer", ["member", "client", "finally"])
+def test_on_revoke_does_not_commit_the_batch_whose_handler_raised(cluster, new_stream, closer, auto_commit):
+    stream = new_stream(1)
+    write(stream, range(20))
+    options = {"auto_commit": auto_commit, "max_batch_records": 10, "on_revoke": lambda _: member.commit()}
+    with pytest.raises(KeyboardInterrupt), cluster.client() as client:
+        member = client.stream(stream.name).group("billing", **options)
+        with {"member": member, "client": contextlib.nullcontext(), "finally": contextlib.closing(member)}[closer]:
+            processed = member.poll(BOUND_S)
+            assert member.poll(BOUND_S)
+            raise KeyboardInterrupt
+    assert committed(stream) == processed.records[-1].sequence_number
+
+
+@pytest.mark.parametrize("closer", ["member", "client"])
+def test_an_async_on_revoke_does_not_commit_the_batch_whose_handler_raised(cluster, new_stream, closer):
+    async def main():
+        async with contextlib.AsyncExitStack() as stack:
+            client = await stack.enter_async_context(braid.AsyncClient(cluster.endpoints))
+            opening = client.stream(stream.name).group("billing", on_revoke=lambda _: member.commit())
+            member = await (stack.enter_async_context(opening) if closer == "member" else opening)
+            assert await member.poll(BOUND_S)
+            raise KeyError
+
+    stream = new_stream(1)
+    write(stream, range(10))
+    with pytest.raises(KeyError):
+        asyncio.run(main())
+    assert not committed(stream)
+
+
+def test_on_revoke_can_name_the_last_batch_after_an_exception(new_stream):
+    stream = new_stream(1)
+    write(stream, range(10))
+    with pytest.raises(KeyError), stream.group("billing", on_revoke=lambda _: member.commit(batch)) as member:
+        batch = member.poll(BOUND_S)
+        raise KeyError
     assert committed(stream) == batch.records[-1].sequence_number
 
 

@@ -1,11 +1,11 @@
-"""Programs that end without closing their producer."""
+"""Programs that end without closing their producer or consumer."""
 
 import subprocess
 import sys
 
 import pytest
 from cluster import BOUND_S
-from counting import stored
+from counting import stored, write
 
 PROGRAM = """
 import asyncio, concurrent.futures, multiprocessing, sys, threading, braid
@@ -108,3 +108,16 @@ def test_a_closed_event_loop_is_reported(cluster, stream):
     ended = run(cluster, stream, ending)
     assert (ended.returncode, stored(stream)) == (120, [])
     assert "its event loop is closed: 100 records are lost" in ended.stderr
+
+
+def test_on_revoke_does_not_commit_the_last_batch_at_exit(cluster, new_stream):
+    stream = new_stream(1)
+    write(stream, range(10))
+    ending = (
+        "member = braid.Client(endpoints).stream(name).group('billing', on_revoke=lambda _: print(member.commit()))\n"
+        "for batch in member: sys.exit(3)"
+    )
+    ended = run(cluster, stream, ending)
+    assert (ended.returncode, ended.stdout, ended.stderr) == (3, "None\n", "")
+    (shard,) = stream.groups()["billing"].shards.values()
+    assert not shard.committed

@@ -204,6 +204,7 @@ class _Consumer(_Handle[InnerConsumer_co]):
 
     def _close_at_exit(self) -> None:
         if not _fork.is_broken and not self._inner._closed:
+            self._inner._is_aborted = True
             self.close()
 
     def _next_step(self, deadline: float | None) -> Offer | Notice | None:
@@ -217,6 +218,7 @@ class _Consumer(_Handle[InnerConsumer_co]):
 
 
 def _run_last_notice(consumer: Consumer) -> None:
+    consumer._note_exception()
     if notice := _portal.run(consumer._last_notice()):
         notice.run()
 

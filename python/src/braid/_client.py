@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
+from braid._consumer import Consumer
 from braid._descriptions import StreamDescription
 from braid._settings import File, Settings
 from braid._stream import AsyncStream
@@ -73,6 +74,9 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Closes the client's producers and consumers, then its connections."""
+        for handle in self._transport.handles:
+            if isinstance(handle, Consumer):
+                handle._note_exception()  # the handles close in other tasks
         await self._transport.close()
 
     async def __aenter__(self) -> Self:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -96,6 +97,8 @@ class Consumer(Handle):
         self._backlogs: dict[str, _Backlog] = {}
         # The batch that the application has, or gets next if it is not claimed yet.
         self._current: Offer | None = None
+        # An exception or the process's end closes the consumer, so the application may not have finished that batch.
+        self._is_aborted = False
         self._changed = asyncio.Event()
         self._error: Exception | None = None
         self._tips = Tips(transport, stream)
@@ -120,11 +123,17 @@ class Consumer(Handle):
 
     async def close(self) -> None:
         """Finishes pending work and stops the background tasks. A second call only waits for the first."""
+        self._note_exception()
         try:
             if notice := await self._last_notice():
                 await notice.run_async()
         finally:
             await self._close()
+
+    def _note_exception(self) -> None:
+        """For `close`, in its caller's thread and task. Unlike `__exit__`'s arguments, this also covers `finally`."""
+        if sys.exc_info()[1] is not None:
+            self._is_aborted = True
 
     async def _close(self) -> None:
         async with self._closing:

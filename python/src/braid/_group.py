@@ -110,7 +110,8 @@ class AsyncGroupConsumer(Consumer):
     async def commit(self, batch: Batch | None = None) -> None:
         """Commits all batches that `poll` has returned, or those of `batch`'s shard up to and including it.
 
-        It returns when the cluster has stored the member's progress.
+        It returns when the cluster has stored the member's progress. If an exception or the process's end closes the
+        member, a `commit()` in `on_revoke` leaves out the last batch, which may be unfinished.
 
         Raises:
             FencedError: The member has lost a shard of these batches, so another member may process them again. The
@@ -149,11 +150,13 @@ class AsyncGroupConsumer(Consumer):
         return lease.has_committed(mark) or self._leases.get(lease.shard_id, lease).has_committed(mark)
 
     def _marks_of_all(self) -> dict[Lease, Mark]:
-        self._finish_claimed()
+        if not self._is_aborted:
+            self._finish_claimed()
         return {lease: lease.returned for lease in self._uncommitted}
 
     def _mark_of(self, batch: Batch) -> dict[Lease, Mark]:
-        if not self._options.auto_commit or (self._current is not None and self._current.batch == batch):
+        is_current = self._current is not None and self._current.batch == batch
+        if is_current or not (self._options.auto_commit or self._is_aborted):
             self._finish_claimed()
         mark = Mark.after(batch._position)
         for lease in filter(None, (self._leases.get(batch.shard_id), self._ended.get(batch.shard_id))):
