@@ -136,6 +136,22 @@ def test_on_revoke_can_commit_before_the_shard_moves(stream):
     assert events == [("assign", both, me), ("revoke", moved, me), ("revoke", kept, me)]
 
 
+def test_a_shard_is_read_again_after_its_recall_is_withdrawn(stream):
+    def has_all():
+        numbers.update(int(record.data) for record in first.poll(0.05) or ())
+        return numbers == set(range(200))
+
+    write(stream, range(100))
+    with stream.group("billing", auto_commit=False, session_timeout=5) as first:
+        numbers = set(take(first, 100))
+        assert first.poll(0) is None
+        with stream.group("billing"):
+            wait_for("a shard is recalled", lambda: any(one.release_wanted for one in first._inner._leases.values()))
+        write(stream, range(100, 200))
+        wait_for("both shards are read without a commit", has_all)
+        first.commit()
+
+
 def test_closing_the_client_revokes_in_the_callers_thread(cluster, new_stream):
     stream = new_stream(1)
     write(stream, range(10))

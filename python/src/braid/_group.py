@@ -334,7 +334,9 @@ class AsyncGroupConsumer(Consumer):
         if not lease.release_wanted or self._rebalancing.awaits_revocation(lease):
             return False
         is_with_application = self._current is not None and self._current_lease is lease
-        return lease.is_revoked or (lease.processed == lease.returned and not is_with_application)
+        # A recalled shard is not read until it has a new lease, so the wait for a commit needs the cluster's deadline.
+        awaits_commit = lease.processed != lease.returned and not lease.is_recall_withdrawn
+        return lease.is_revoked or not (awaits_commit or is_with_application)
 
     def _follow(self, response: v1.ConsumerGroupHeartbeatResponse) -> None:
         """Starts and stops the shards' readers. Replaces `_leases`, which the application's thread may be reading."""
@@ -346,6 +348,7 @@ class AsyncGroupConsumer(Consumer):
             if granted.release:
                 lease.release_wanted = True
                 self._stop(granted.shard_id)
+            lease.is_recall_withdrawn = lease.release_wanted and not granted.release
             if self._is_releasable(lease) or (lease.processed.is_finished and lease.has_progress):
                 self._urgent.set()
             leases[granted.shard_id] = lease

@@ -37,6 +37,8 @@ class Lease:
     start_offset: int | None = None
     is_start_known: bool = False
     release_wanted: bool = False
+    # The cluster has asked for the shard, but no longer does. So it will not take the shard by force either.
+    is_recall_withdrawn: bool = False
     # `on_revoke` has run, so the application has given up what it has not committed.
     is_revoked: bool = False
 
