@@ -16,6 +16,9 @@ from braid.kinesis import exactly_once
 from cluster import BOUND_S, UNLIMITED, wait_for
 from counting import assert_once_and_in_order, records, stored
 
+THROTTLED = "ProvisionedThroughputExceededException"
+UNKNOWN = "InternalFailure"
+
 
 def connect(endpoint):
     return boto3.client(
@@ -82,6 +85,26 @@ def test_a_large_call_does_not_starve_beside_another_producer(cluster, new_strea
         finally:
             is_done.set()
     assert_once_and_in_order([number for number in stored(stream) if number >= 0], range(100))
+
+
+@pytest.mark.parametrize(("first_code", "retries", "sizes"), [(THROTTLED, 1, [4, 2, 1]), (UNKNOWN, 0, [4, 4, 2])])
+def test_a_throttled_call_shrinks_after_an_unknown_outcome(stream, cluster, first_code, retries, sizes):
+    def failure(code, count, retries=0):
+        return {"Records": [{"ErrorCode": code} for _ in range(count)], "ResponseMetadata": {"RetryAttempts": retries}}
+
+    def note_size(params, **_):
+        sent.append(len(params["Records"]))
+
+    sent = []
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    kinesis.meta.events.register("provide-client-params.kinesis.PutRecords", note_size)
+    with Stubber(kinesis) as stubber:
+        stubber.add_response("put_records", failure(first_code, sizes[0], retries))
+        stubber.add_response("put_records", failure(THROTTLED, sizes[1]))
+        stubber.add_client_error("put_records", "AccessDeniedException")
+        results = put_records(kinesis, stream, range(4))["Records"]
+    assert sent == sizes
+    assert [result["ErrorCode"] for result in results] == [UNKNOWN] * 4, "the first attempt may still store them"
 
 
 @pytest.mark.parametrize("resends", [1, 3])

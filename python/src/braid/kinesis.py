@@ -140,7 +140,8 @@ def _resend_failed(
 
     A shard admits all of a call's numbered records or none, so a large call starves beside other producers. Refused
     records therefore go in smaller calls. But a node returns the results of stored records only to the same call, so a
-    call with a record in doubt is repeated as it was.
+    call is repeated as it was until a response has no unknown outcome. If an earlier attempt is stored even later, the
+    smaller call fails, because it has the same numbers.
     """
     sent = range(len(response["Records"]))
     outcomes = _Outcomes(len(sent))
@@ -156,7 +157,7 @@ def _resend_failed(
         time.sleep(wait)
         if not has_failed:
             sent = _first_run(failed, len(sent) * 2)
-        elif not outcomes.has_doubt(sent):
+        elif not outcomes.is_latest_unknown(sent):
             throttled_calls.append(sent)
             sent = _first_run(failed, max(len(sent) // 2, 1))
         try:
@@ -198,6 +199,7 @@ class _Outcomes:
 
     def __init__(self, count: int) -> None:
         self.results: list[dict[str, str]] = [{"ErrorCode": ""}] * count
+        self._latest_codes: list[str | None] = [None] * count
 
     def add(self, sent: Sequence[int], response: dict[str, Any]) -> None:
         """`sent` has the indexes of the response's records."""
@@ -206,6 +208,7 @@ class _Outcomes:
             earlier_error = self.results[index].get("ErrorCode")
             if earlier_error is None:
                 continue
+            self._latest_codes[index] = result.get("ErrorCode")
             if "ErrorCode" in result and (was_retried or earlier_error == _UNKNOWN):
                 result["ErrorCode"] = _UNKNOWN
             self.results[index] = result
@@ -213,5 +216,6 @@ class _Outcomes:
     def failed(self) -> list[int]:
         return [index for index, result in enumerate(self.results) if "ErrorCode" in result]
 
-    def has_doubt(self, sent: range) -> bool:
-        return any(self.results[index].get("ErrorCode") == _UNKNOWN for index in sent)
+    def is_latest_unknown(self, sent: range) -> bool:
+        """Whether the latest attempt of one of these records has an unknown outcome."""
+        return any(self._latest_codes[index] == _UNKNOWN for index in sent)
