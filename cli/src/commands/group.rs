@@ -100,6 +100,9 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             note(
                 format,
                 &match after {
+                    Some(after) if after.is_beginning() => {
+                        format!("Consumer group {group} continues at the start of its shard.")
+                    }
                     Some(after) => {
                         format!("Consumer group {group} continues after offset {} in its shard.", after.offset)
                     }
@@ -147,6 +150,7 @@ async fn describe(client: &Client, stream: &str, group: &str, format: Format) ->
         for it in &found.shards {
             let place = match (it.finished, it.processed) {
                 (true, _) => "its end".to_string(),
+                (false, Some(number)) if number.is_beginning() => "its start".to_string(),
                 (false, Some(number)) => format!("offset {}", number.offset),
                 (false, None) => String::new(),
             };

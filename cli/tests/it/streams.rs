@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use braid_client::SequenceNumber;
 use braid_jepsen::cluster::{BOUND, Cluster, signal};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -284,6 +285,10 @@ async fn a_stream_has_one_writer_if_its_operator_says_so() {
     assert_eq!(read(&(lines + 3).to_string()).len(), lines + 3);
     assert_eq!(json(&cluster, &["group", "reset", "ledger", "g", "--after", &second])["reset"], true);
     assert_eq!(read("1"), ["[package]"]);
+    let record = SequenceNumber::parse(&first).expect("a sequence number");
+    let start = SequenceNumber::beginning(record.created_s, record.shard_index).to_string();
+    json(&cluster, &["group", "reset", "ledger", "g", "--after", &start]);
+    assert_eq!(read("1"), ["1"], "the shard's starting number precedes its first record");
     let (code, why) = refused(&cluster, &["group", "reset", "ledger", "g", "--after", "7"]);
     assert!(code == Some(2) && why.contains("--after"), "{code:?}: {why}");
     assert_eq!(json(&cluster, &["group", "delete", "ledger", "g"])["deleted"], true);

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
+use braid_stream::iterator::IteratorKind;
 use braid_stream::{Offset, SequenceNumber};
 
 use super::{Position, Record};
@@ -41,11 +42,11 @@ impl Cursor {
     pub fn with_origin(position: Position, origin: Option<Origin>) -> Cursor {
         let next = match position {
             Position::AtSequence(at) => Some(at.offset),
-            Position::AfterSequence(at) => Some(behind(at)),
+            Position::AfterSequence(at) => IteratorKind::AfterSequence(at).offset(),
             Position::TrimHorizon | Position::Latest | Position::AtTimestamp(_) => None,
         };
         let read_until = match position {
-            Position::AtSequence(at) | Position::AfterSequence(at) if at.is_beginning() || at.is_ending() => 0,
+            Position::AtSequence(at) | Position::AfterSequence(at) if at.is_ending() => 0,
             _ => next.map_or(0, |next| next.0),
         };
         Cursor { position, next, origin, read_until, reached: Offset::ZERO }
@@ -94,7 +95,10 @@ impl Cursor {
         };
         // Never move back: the node may name the last record before those already delivered.
         if self.next.is_none_or(|next| number.offset >= next) {
-            self.position = Position::AfterSequence(number);
+            // A trimmed first record has no arrival time, so its number looks like the position before that record. Nodes look
+            // only at the offset, so any other time will do.
+            let last = if number.is_beginning() { SequenceNumber { arrival_s: 1, ..number } } else { number };
+            self.position = Position::AfterSequence(last);
             // The node skipped the offsets up to this one, because of a start time or `Latest`. If `next` is lower, the
             // records between count as missed when the next record arrives.
             self.next = Some(self.expected(behind(number)));
@@ -114,7 +118,9 @@ impl Cursor {
     /// The number of records that were trimmed after the last delivered one. For the end of a shard, where no record follows.
     pub fn missed_at_the_end(&self) -> u64 {
         match (self.position, self.next) {
-            (Position::AfterSequence(last), Some(next)) => behind(last).0.saturating_sub(next.0),
+            (Position::AfterSequence(last), Some(next)) if !last.is_beginning() => {
+                behind(last).0.saturating_sub(next.0)
+            }
             _ => 0,
         }
     }
@@ -130,7 +136,7 @@ impl Cursor {
     }
 }
 
-/// The offset after `number`. Saturating, because the number may come from an untrusted source.
+/// The offset after the record with this number. Saturating, because the number may come from an untrusted source.
 fn behind(number: SequenceNumber) -> Offset {
     Offset(number.offset.0.saturating_add(1))
 }
@@ -193,6 +199,27 @@ mod tests {
         assert_eq!(after.accept(records(&[4, 5])).records.len(), 1);
         let mut at = Cursor::new(Position::AtSequence(number(4)));
         assert_eq!(at.accept(records(&[6])).missed, 2);
+    }
+
+    #[test]
+    fn the_first_record_follows_the_shards_starting_number() {
+        let mut cursor = Cursor::new(Position::AfterSequence(SequenceNumber::beginning(1, 0)));
+        cursor.continue_after(None);
+        assert_eq!(cursor.missed_at_the_end(), 0);
+        let accepted = cursor.accept(records(&[0, 1, 2]));
+        assert_eq!((accepted.records.len(), accepted.missed), (3, 0));
+    }
+
+    #[test]
+    fn a_trimmed_first_record_is_not_taken_for_the_starting_number() {
+        let beginning = SequenceNumber::beginning(1, 0);
+        let mut cursor = Cursor::new(Position::AfterSequence(beginning));
+        cursor.continue_after(Some(beginning));
+        assert_eq!(cursor.missed_at_the_end(), 1);
+
+        let mut latest = Cursor::new(Position::Latest);
+        latest.continue_after(Some(beginning));
+        assert_eq!(Cursor::new(latest.position()).accept(records(&[1])).missed, 0);
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub enum Position {
     AtTimestamp(SystemTime),
     /// At the record with this sequence number, or at the oldest record if that one is trimmed.
     AtSequence(SequenceNumber),
-    /// After the record with this sequence number.
+    /// After the record with this sequence number. A shard's starting number precedes its first record.
     AfterSequence(SequenceNumber),
 }
 

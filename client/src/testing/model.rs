@@ -396,11 +396,14 @@ impl FakeShard {
     /// The offset of the first record at a position.
     pub(super) fn offset(&self, position: &v1::StartingPosition) -> Result<usize, Status> {
         use v1::ShardIteratorType as Type;
-        let named = || SequenceNumber::parse(&position.sequence_number).map(|number| number.offset.0 as usize);
+        let named = || SequenceNumber::parse(&position.sequence_number);
         Ok(match position.r#type() {
             Type::Latest => self.records.len(),
-            Type::AtSequenceNumber => named().map_err(invalid)?,
-            Type::AfterSequenceNumber => named().map_err(invalid)? + 1,
+            Type::AtSequenceNumber => named().map_err(invalid)?.offset.0 as usize,
+            Type::AfterSequenceNumber => {
+                let last = named().map_err(invalid)?;
+                last.offset.0 as usize + usize::from(!last.is_beginning())
+            }
             Type::AtTimestamp => self.records.partition_point(|stored| stored.arrival_ms < position.timestamp_ms),
             Type::TrimHorizon | Type::Unspecified => self.trimmed,
         })

@@ -96,8 +96,8 @@ impl Positions {
     }
 
     pub(super) fn has_passed(&self, record: &SequenceNumber) -> bool {
-        self.shard(ShardId(record.shard_index))
-            .is_some_and(|shard| shard.finished || shard.processed.is_some_and(|last| last.offset >= record.offset))
+        let Some(shard) = self.shard(ShardId(record.shard_index)) else { return false };
+        shard.finished || shard.processed.is_some_and(|last| !last.is_beginning() && last.offset >= record.offset)
     }
 }
 

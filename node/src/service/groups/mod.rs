@@ -488,6 +488,7 @@ impl ConsumerGroups {
 /// What the group processes next in each shard. `shards`: when each of them was opened, in milliseconds since the Unix epoch.
 fn places(group: &ConsumerGroup, shards: &[(u32, u64)]) -> Vec<(u32, ReaderAt)> {
     let place = |index: u32, opened_ms: u64| match group.leases.get(&index).map(|lease| lease.place) {
+        Some(Place::After(number)) if number.is_beginning() => ReaderAt::Next(Offset::ZERO),
         Some(Place::After(number)) => ReaderAt::Next(number.offset.advance(1)),
         Some(Place::From(offset)) => ReaderAt::Next(offset),
         Some(Place::End) => ReaderAt::Next(Offset(u64::MAX)),
@@ -542,6 +543,14 @@ mod tests {
         assert_eq!(places(&group, &shards), [(0, end), (1, seven), (2, since), (3, since), (4, zero)]);
         group.start = consumer_group::Start::Horizon;
         assert_eq!(places(&group, &shards), [(0, end), (1, seven), (2, zero), (3, zero), (4, zero)]);
+    }
+
+    #[test]
+    fn a_group_after_the_starting_number_has_yet_to_read_the_first_record() {
+        let lease = Lease { epoch: 1, holder: None, place: Place::After(SequenceNumber::beginning(1, 0)) };
+        let start = consumer_group::Start::Horizon;
+        let group = ConsumerGroup { created_ms: 0, start, leases: BTreeMap::from([(0, lease)]).into() };
+        assert_eq!(places(&group, &[(0, 1_000)]), [(0, ReaderAt::Next(Offset::ZERO))]);
     }
 
     #[test]

@@ -47,7 +47,10 @@ impl Ledger for ClusterLedger<'_> {
     }
 
     fn position(&self) -> Option<u64> {
-        if let Position::AfterSequence(last) = self.lease.position() { Some(last.offset.0) } else { None }
+        match self.lease.position() {
+            Position::AfterSequence(last) if !last.is_beginning() => Some(last.offset.0),
+            _ => None,
+        }
     }
 
     fn request_reload(&self) {

@@ -93,7 +93,8 @@ impl Source {
             let end = client.fetch(&self.stream, &self.shard, Position::Latest, 0, &resource.consumer_group).await?;
             self.end = end.continuation.map(|last| last.offset.0);
         }
-        let position = if lease.finished { self.end } else { lease.processed.map(|last| last.offset.0) };
+        let processed = lease.processed.filter(|last| !last.is_beginning());
+        let position = if lease.finished { self.end } else { processed.map(|last| last.offset.0) };
         Ok(Claim::new(&progress, position, resource.version))
     }
 }
