@@ -15,7 +15,8 @@ use crate::output::{Format, note, print_json, print_line};
 ///
 /// Only for a node whose disk is lost. One that answers is refused: `braid node
 /// drain` takes it out without risk. The lost node can never come back, so make
-/// sure that nobody starts it again.
+/// sure that nobody starts it again. Each of its Raft groups needs a quorum, from
+/// which the new node copies.
 ///
 /// Start the new node first, with a new node id and the same cluster list: it
 /// joins by itself. Its replicas then catch up group by group. You can interrupt
@@ -118,5 +119,7 @@ fn missing(status: &ClusterStatus, from: NodeId, to: NodeId) -> Vec<(GroupId, Op
         let replica = group.replicas.iter().find(|it| it.node == to)?;
         replica.lag_known.then_some(replica.lag)
     };
-    open.map(|group| (group.id, lag(group))).collect()
+    // The status lacks a group if none of its replicas answers.
+    let unreported = wanted.iter().filter(|id| status.groups.iter().all(|group| group.id != **id));
+    open.map(|group| (group.id, lag(group))).chain(unreported.map(|id| (*id, None))).collect()
 }

@@ -144,6 +144,28 @@ async fn a_scan_leaves_a_silent_node_in_time_and_for_all_shards() {
     assert!(connections < shards.len(), "{connections} readers have waited for the silent node");
 }
 
+/// Raft group 2 is on nodes 2, 3 and 4. The catalog keeps its quorum on nodes 1 and 3.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_not_replaced_while_one_of_its_groups_has_no_quorum() {
+    let dir = tempfile::tempdir().expect("a directory for the nodes");
+    let data_dirs = (1..=4).map(|id| dir.path().join(format!("node-{id}"))).collect();
+    let mut cluster = Cluster::start_in(Path::new(BINARY), SETTINGS, dir, data_dirs).await;
+    expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
+    cluster.kill(1);
+    cluster.kill(3);
+    let replace = |flag: &'static str| ["cluster", "replace-node", "--from", "4", "--to", "1", flag];
+    for flag in ["--dry-run", "--no-wait", "--force"] {
+        let (_, err) = expect(4, &cluster, &replace(flag));
+        assert!(err.contains("Raft group 2 has no quorum") && err.contains("salvage.md"), "{err}");
+    }
+
+    cluster.start_node(1);
+    cluster.serving(&[1]).await;
+    expect(0, &cluster, &replace("--no-wait"));
+    cluster.kill(1);
+    expect(0, &cluster, &replace("--no-wait")); // a repeated command needs no quorum of the group
+}
+
 /// Once, the command waited for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_is_not_stopped_when_that_is_safe() {

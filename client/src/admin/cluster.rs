@@ -433,6 +433,7 @@ impl Client {
     ///
     /// # Errors
     /// Refused: the lost node still answers, one of the nodes is not registered, they are in different zones, or the new one is being drained.
+    /// Also if one of the lost node's groups has no quorum. Unavailable: one of them is still electing a leader.
     pub async fn replace_node(&self, from: NodeId, to: NodeId, force: bool) -> Result<(), Error> {
         let request = v1::ReplaceNodeRequest { from_node: from.0, to_node: to.0, force };
         let call = self

@@ -329,8 +329,13 @@ async fn the_certificate_of_a_replaced_node_opens_nothing() {
         BraidClient::new(channel).node_status(v1::NodeStatusRequest {}).await
     };
     ask().await.expect("it belongs to the cluster");
-    let replace = v1::ReplaceNodeRequest { from_node: 3, to_node: 4, force: true };
-    client(&cluster, 0).await.replace_node(replace).await.unwrap();
+    let replace = || v1::ReplaceNodeRequest { from_node: 3, to_node: 4, force: true };
+    let start = Instant::now();
+    // One of its groups may still be electing a leader.
+    while let Err(refused) = client(&cluster, 0).await.replace_node(replace()).await {
+        assert!(start.elapsed() < BOUND, "{refused:?}");
+        sleep(Duration::from_millis(50)).await;
+    }
     let refused = ask().await.unwrap_err();
     // A replaced node that is still running passes this error on to its clients, so it must be retryable.
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused:?}");

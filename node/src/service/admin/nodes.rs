@@ -1,5 +1,6 @@
 //! What operators do with one node: replace it, stop it, accept its time, or give it a leadership.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_log::Term;
@@ -13,6 +14,7 @@ use crate::call::{Call, Error, Reason};
 use crate::replication::Transfer;
 use crate::routing::RouteError;
 use crate::service::cluster::{Effect, Leader};
+use crate::service::status::{Answers, Quorum, quorums};
 
 /// How long a leadership transfer may take: one election, with a margin.
 const TRANSFER: Duration = Duration::from_secs(5);
@@ -26,20 +28,31 @@ impl Admin {
             return Ok(()); // A repeated call.
         }
         catalog.state(|c| c.moves_to_replace(from, to)).map_err(CatalogError::from)?;
-        if !force && self.status.answers(from).await {
+        let answers = self.ask_all_nodes().await?;
+        if !force && answers.contains_key(&from) {
             let why = format!(
                 "node {from} answers, so it is not lost: drain it to take it out, or stop it permanently; with force, it is \
                  replaced all the same"
             );
             return Err(Error::new(Reason::NotPossible, why));
         }
+        check_quorums(from, &catalog.state(|c| quorums(c, &answers, from)))?;
         self.cluster.at_catalog(call, CatalogCommand::ReplaceNode(ReplaceNode { from, to })).await
     }
 
     /// The replicas that `to` would get from `from`, and whether `from` answers.
     pub async fn plan_replacement(&self, call: &Call, from: NodeId, to: NodeId) -> Result<(Vec<Move>, bool), Error> {
-        let planned = self.cluster.current_catalog(call).await?.state(|c| c.moves_to_replace(from, to));
-        Ok((planned.map_err(CatalogError::from)?, self.status.answers(from).await))
+        let catalog = self.cluster.current_catalog(call).await?;
+        let planned = catalog.state(|c| c.moves_to_replace(from, to)).map_err(CatalogError::from)?;
+        let answers = self.ask_all_nodes().await?;
+        check_quorums(from, &catalog.state(|c| quorums(c, &answers, from)))?;
+        Ok((planned, answers.contains_key(&from)))
+    }
+
+    async fn ask_all_nodes(&self) -> Result<Answers, Error> {
+        let mine = self.status.report()?;
+        let nodes = self.cluster.catalog()?.state(|c| c.nodes().clone());
+        Ok(self.status.ask_all(&mine, &nodes).await)
     }
 
     /// Refuses a call that is meant for another node.
@@ -111,5 +124,22 @@ impl Admin {
         }
         let status = replica.status().replica;
         Ok((replica.leader().unwrap_or(to), status.term))
+    }
+}
+
+/// A successor gets its replicas from the groups' leaders, and `from` is barred for good. So without a quorum, a replacement
+/// copies nothing, and bars a disk that could have restored the group.
+fn check_quorums(from: NodeId, groups: &BTreeMap<GroupId, Quorum>) -> Result<(), Error> {
+    let first = |wanted: Quorum| groups.iter().find(|(_, quorum)| **quorum == wanted).map(|(group, _)| *group);
+    if let Some(group) = first(Quorum::Lost) {
+        let why = format!(
+            "node {from} can't be replaced while Raft group {group} has no quorum: start the nodes that `braid doctor` \
+             names, and delete no data directory. If their disks are lost, see docs/operate/salvage.md"
+        );
+        return Err(Error::new(Reason::NotPossible, why));
+    }
+    match first(Quorum::Electing) {
+        Some(group) => Err(RouteError::NoLeader(group).into()),
+        None => Ok(()),
     }
 }

@@ -31,7 +31,7 @@ use crate::replication::{Failure, GroupReplica, Groups, State};
 use crate::routing::RouteError;
 use crate::sealing::Sealing;
 
-pub use views::{irreplaceable, merge};
+pub use views::{Quorum, irreplaceable, merge, quorums};
 
 /// How long another node may take to report its status.
 const ANSWER: Duration = Duration::from_millis(1_000);
@@ -230,13 +230,6 @@ impl Status {
         });
         let answers = join_all(asked).await.into_iter().flatten();
         answers.map(|report| (report.node, report)).chain([(mine.node, mine.clone())]).collect()
-    }
-
-    /// Whether a node answers this one.
-    pub async fn answers(&self, node: NodeId) -> bool {
-        let Some(address) = self.cluster.router.peer_address(node) else { return false };
-        let answer = time::timeout(ANSWER, self.cluster.nodes.at(node, address).report(ANSWER)).await;
-        answer.is_ok_and(|answer| answer.is_ok_and(|report| report.node == node))
     }
 
     /// Asks `targets` how much room they have for a copy of this node's replica of the group.

@@ -127,6 +127,48 @@ pub fn irreplaceable(view: &GroupView, answers: &Answers, nodes: &BTreeSet<NodeI
     })
 }
 
+/// Whether a group can commit a change of its voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quorum {
+    /// A majority of its voters runs, and so does its leader.
+    Led,
+    /// A majority of its voters runs, but has no leader yet.
+    Electing,
+    /// No majority of its voters runs.
+    Lost,
+}
+
+/// The quorum of each group with a replica on `node`. That includes a replica that is moving away: it may still be the only copy.
+pub fn quorums(catalog: &Catalog, answers: &Answers, node: NodeId) -> BTreeMap<GroupId, Quorum> {
+    let merged = merge(answers);
+    let placement = catalog.placement();
+    let leaving = catalog.replica_moves().filter(|moving| moving.from == node).map(|moving| moving.group);
+    let judge = |group: GroupId| match (merged.get(&group), placement.get(&group)) {
+        (Some(report), Some(placed)) => quorum(report, placed, answers),
+        _ => Quorum::Lost,
+    };
+    catalog.groups_on(node).into_iter().chain(leaving).map(|group| (group, judge(group))).collect()
+}
+
+fn quorum(report: &GroupReport, placed: &[NodeId], answers: &Answers) -> Quorum {
+    let runs = |node: NodeId| {
+        let is_running = |own: &GroupReport| own.group == report.group && own.stopped.is_none();
+        answers.get(&node).is_some_and(|answer| answer.groups.iter().any(is_running))
+    };
+    let known: Vec<NodeId> =
+        report.replicas.iter().filter(|replica| replica.voter).map(|replica| replica.node).collect();
+    // A new group knows no voters before its first election.
+    let voters = if known.is_empty() { placed } else { known.as_slice() };
+    // A leader alone proves nothing: it keeps its role after it has lost its followers.
+    if 2 * voters.iter().filter(|voter| runs(**voter)).count() <= voters.len() {
+        Quorum::Lost
+    } else if report.leader.is_some_and(runs) {
+        Quorum::Led
+    } else {
+        Quorum::Electing
+    }
+}
+
 fn unheard(node: NodeId) -> Voter {
     Voter { node, live: false, closed: false, stalled: false, may_lead: false, lag: None }
 }
@@ -231,6 +273,22 @@ mod tests {
         assert_eq!(live(&answers), (true, vec![true, false, false]), "node 2 does not answer");
         answers.get_mut(&NodeId(1)).unwrap().groups[0].stopped = Some("fsync".into());
         assert_eq!(live(&answers), (false, vec![false, false, false]), "its leader has stopped");
+    }
+
+    #[test]
+    fn an_election_is_not_a_lost_quorum() {
+        let placed = [1, 2, 3].map(NodeId);
+        let judge = |leader: Option<u64>, voters: &[u64], running: &[u64]| {
+            let report = group(1, leader, voters.iter().map(|id| replica(*id, None)).collect());
+            let answers: Answers = running.iter().map(|id| node(*id, vec![report.clone()])).collect();
+            quorum(&report, &placed, &answers)
+        };
+        assert_eq!(judge(Some(1), &[1, 2, 3], &[1, 2]), Quorum::Led);
+        assert_eq!(judge(Some(1), &[1], &[1]), Quorum::Led, "the other two are still being copied");
+        assert_eq!(judge(Some(3), &[1, 2, 3], &[1, 2]), Quorum::Electing);
+        assert_eq!(judge(None, &[], &[1, 2]), Quorum::Electing, "a new group");
+        assert_eq!(judge(Some(1), &[1, 2, 3], &[1]), Quorum::Lost);
+        assert_eq!(judge(None, &[1], &[2, 3]), Quorum::Lost, "the only copy is down");
     }
 
     /// Simulator, seed 110002278: of a group's replicas, only a new one answered. It knew no voters yet, so it counted
