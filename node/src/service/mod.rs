@@ -180,7 +180,7 @@ impl Service {
         let documents = Documents::new(cluster.clone(), access.clone(), memory.clone());
         let resources = Resources::new(cluster.clone(), homes.clone(), access.clone(), audit.clone(), streams.clone(), consumer_groups.clone(), sealing, memory.clone());
 
-        let mirrors = Mirrors::new(cluster.clone(), access.clone(), streams.clone(), writes.clone(), readers.clone(), consumer_groups.clone(), tables.clone(), memory.clone());
+        let mirrors = Mirrors::new(cluster.clone(), access.clone(), audit.clone(), streams.clone(), writes.clone(), readers.clone(), consumer_groups.clone(), tables.clone(), memory.clone());
         let audit_writer = AuditWriter::new(cluster.clone(), audit.clone(), writes.clone(), streams.clone());
         let healer = Arc::new(Healer::new(config, cluster.clone(), status.clone()));
         let balancer = Balancer::new(cluster.clone(), loads.clone(), healer.clone());

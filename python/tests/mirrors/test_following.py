@@ -311,3 +311,34 @@ def test_secured_sites_need_the_published_policy_and_encrypt_again(tmp_path, mir
         assert not [path for path in files if secret.encode() in path.read_bytes()]
         second.run("mirror", "promote", "dr")
         second.run("put", "orders", "--key", "k", "more")
+
+
+def test_both_sites_audit_a_mirror(tmp_path, mirror_policy):
+    def wait_for_event(site, user, action, **parameters):
+        def is_wanted(event):
+            is_users = event["userIdentity"].get("arn", "").endswith(f"user/{user}")
+            has_parameters = parameters.items() <= event.get("requestParameters", {}).items()
+            return is_users and event["eventName"] == action and has_parameters
+
+        def is_recorded():
+            return any(is_wanted(json.loads(line)) for line in site.attempt("audit", "export").stdout.splitlines())
+
+        wait_for(f"{action} by {user} is recorded, with {parameters}", is_recorded)
+
+    with Site(tmp_path / "a", secured=True) as first, Site(tmp_path / "b", secured=True) as second:
+        second.start_worker()
+        first.create("orders")
+        create = ("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        create += ("--remote-ca", first.credentials["ca"])
+        second.run(*create, "--remote-key-file", first.create_key("mirror", mirror_policy))
+        wait_until_mirrored(first.stream("orders"), second.stream("orders"))
+        for site in (first, second):
+            site.run("stream", "tag", "orders", "braid:audit=on")
+        first.run("put", "orders", "--key", "k", "watched")
+        first.run("stream", "update", "orders", "--retention", "48h")
+
+        wait_for_event(first, "admin", "kinesis:PutRecords", streamName="orders", records=1)
+        wait_for_event(first, "mirror", "kinesis:GetRecords", streamName="orders", records=1)
+        wait_for_event(second, "worker", "kinesis:PutRecords", streamName="orders", records=1)
+        wait_for_event(second, "worker", "braid:WriteMirror", streamName="orders", change="Create")
+        wait_for_event(second, "worker", "braid:WriteMirror", change="Settings", retentionMs=48 * 3_600_000)

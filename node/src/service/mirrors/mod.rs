@@ -26,14 +26,16 @@ use braid_stream::{CatalogCommand, Level};
 use futures_util::future::try_join_all;
 
 use super::access::{AccessControl, Target};
+use super::audit::AuditTrail;
 use super::cluster::{Cluster, no_shard};
 use super::group_readers::GroupReaders;
 use super::groups::ConsumerGroups;
 use super::streams::Streams;
 use super::tables::Tables;
 use super::write::Writes;
-use crate::access::Principal;
-use crate::call::{Call, Error, Freshness, MirrorPart, Reason};
+use crate::access::{Operation, Principal};
+use crate::audit::{Event, Parameters};
+use crate::call::{Call, Certainty, Error, Freshness, MirrorPart, Reason};
 use crate::memory::Memory;
 use crate::routing::StreamRoutes;
 
@@ -41,6 +43,7 @@ use crate::routing::StreamRoutes;
 pub struct Mirrors {
     cluster: Arc<Cluster>,
     access: Arc<AccessControl>,
+    audit: Arc<AuditTrail>,
     streams: Arc<Streams>,
     writes: Arc<Writes>,
     readers: Arc<GroupReaders>,
@@ -54,6 +57,7 @@ impl Mirrors {
     pub fn new(
         cluster: Arc<Cluster>,
         access: Arc<AccessControl>,
+        audit: Arc<AuditTrail>,
         streams: Arc<Streams>,
         writes: Arc<Writes>,
         readers: Arc<GroupReaders>,
@@ -61,7 +65,7 @@ impl Mirrors {
         tables: Arc<Tables>,
         memory: Memory,
     ) -> Mirrors {
-        Mirrors { cluster, access, streams, writes, readers, consumer_groups, tables, memory }
+        Mirrors { cluster, access, audit, streams, writes, readers, consumer_groups, tables, memory }
     }
 
     /// No read counts against the shards' limits, so a mirror that catches up throttles no consumer.
@@ -93,6 +97,24 @@ impl Mirrors {
     }
 
     pub async fn write(&self, call: &Call, name: &StreamName, request: Request<WriteCall>) -> Result<(), Error> {
+        let operation = Operation::get("braid:WriteMirror");
+        let event = audited_change(&request.call)
+            .map(|change| Event::new(&call.principal, operation, change.with("stream_name", name.as_str())));
+        let written = self.carry_out(call, name, request).await;
+        if let Some(event) = event {
+            match &written {
+                Ok(()) => self.audit.note_event(event),
+                Err(error) if error.certainty == Certainty::Unknown => {
+                    self.audit.note_event(event.failed("OUTCOME_UNKNOWN", &error.message));
+                }
+                // A worker repeats a refused change for as long as its mirror exists.
+                Err(_) => {}
+            }
+        }
+        written
+    }
+
+    async fn carry_out(&self, call: &Call, name: &StreamName, request: Request<WriteCall>) -> Result<(), Error> {
         self.cluster.in_force(Level::MIRRORS).await?;
         let principal = &self.access.mirroring_principal(call, name, request.mirror.as_deref())?;
         self.authorize(principal, name, &["braid:WriteMirror", "kinesis:PutRecords"])?;
@@ -215,6 +237,8 @@ impl Mirrors {
         }
         let sent = shards.iter().flat_map(|shard| &shard.slices).map(|slice| slice.records.len() as u64).sum();
         call.hold(&self.memory, sent)?;
+        let records: usize = shards.iter().flat_map(|shard| &shard.slices).map(|slice| slice.count as usize).sum();
+        self.audit.note_use(call, "GetRecords", &routes.stream.name, Some(records));
         Ok(Reply::Slices(shards))
     }
 
@@ -230,9 +254,12 @@ impl Mirrors {
             return Err(Error::invalid("slices", format!("they have {bytes} bytes; the limit is {BATCH_BYTES_MAX}")));
         }
         self.writes.check_storage_quota(call, &routes.stream)?;
+        let records: usize = slices.iter().map(|(_, slice)| slice.count as usize).sum();
         let by_home = by_home(routes, slices)?.into_iter();
         let parts = by_home.map(|(group, slices)| (group, MirrorPart::Append { slices, needs_key }));
-        self.ask_all(call, routes, parts.collect()).await.map(drop)
+        self.ask_all(call, routes, parts.collect()).await?;
+        self.audit.note_use(call, "PutRecords", &routes.stream.name, Some(records));
+        Ok(())
     }
 
     async fn ask_all(
@@ -242,6 +269,22 @@ impl Mirrors {
         parts: BTreeMap<GroupId, MirrorPart>,
     ) -> Result<Vec<Reply>, Error> {
         try_join_all(parts.into_iter().map(|(group, part)| self.ask(call, group, routes, part))).await
+    }
+}
+
+/// What the audit log records of a call that changes the stream itself. The others carry records and positions, many times a second.
+fn audited_change(call: &WriteCall) -> Option<Parameters> {
+    let change = |kind: &str| Parameters::new().with("change", kind);
+    match call {
+        WriteCall::Create(seed) => Some(change("Create").with("retention_ms", seed.settings.retention_ms)),
+        WriteCall::Settings(settings) => Some(change("Settings").with("retention_ms", settings.retention_ms)),
+        WriteCall::Encrypt(key_id) => Some(change("Encrypt").with("key_id", key_id)),
+        WriteCall::Reshard { first_child, .. } => Some(change("Reshard").with("first_child", first_child)),
+        WriteCall::Append { .. }
+        | WriteCall::Skip(_)
+        | WriteCall::Producers(_)
+        | WriteCall::ConsumerGroup(_)
+        | WriteCall::KclLeases { .. } => None,
     }
 }
 
