@@ -63,7 +63,8 @@ pub enum Command {
     /// Stop a node, if the cluster can do without it now
     ///
     /// The node checks that itself, hands over its leaderships, and ends with exit code 0. So a service
-    /// manager that restarts only after failures leaves it stopped.
+    /// manager that restarts only after failures leaves it stopped. The command returns once the node
+    /// takes no new calls; its process may need some more seconds.
     ///
     /// Examples:
     ///   braid node stop 3

@@ -4,7 +4,7 @@
 //! meaning of settings. This file only passes their text on, so that a mistake gets the same message
 //! whether it was made in the file, in the environment or in a flag.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -129,16 +129,20 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
 
     let why = tokio::select! {
         why = &mut stop => why,
-        () = node.told_to_stop() => "an operator asked for it, with `braid node stop`",
+        () = node.told_to_stop() => {
+            tracing::info!("stopping: an operator asked for it, with `braid node stop`; handing over leaderships");
+            // That command returns before the process ends. The SIGTERM of a `systemctl restart` after it must only wait.
+            return end(node, stop).await;
+        }
         gave_up = serve(&node) => {
             tracing::error!("stopping: {}", gave_up.why);
-            let _ = end(node).await;
+            let _ = end(node, ready(())).await;
             let exit = if gave_up.restart_helps { Exit::Restart } else { Exit::Unfit };
             return Err(Failure::new(exit, gave_up.why));
         }
     };
     tracing::info!("stopping: {why}; handing over leaderships");
-    end(node).await
+    end(node, ready(())).await
 }
 
 /// Logs to stderr.
@@ -150,15 +154,19 @@ pub fn start_logging(config: &NodeConfig) {
         .init();
 }
 
-/// Stops the node; at once if asked again, or if it takes too long.
-async fn end(node: Node) -> Result<(), Failure> {
-    let again = pin!(stop_asked(false)?);
+/// Stops the node; at once if another signal follows `first_signal`, or if it takes too long.
+async fn end(node: Node, first_signal: impl Future) -> Result<(), Failure> {
+    let again = async {
+        first_signal.await;
+        let second_signal = stop_asked(false)?;
+        Ok::<_, Failure>(second_signal.await)
+    };
     tokio::select! {
         () = node.shutdown() => {
             tracing::info!("stopped");
             Ok(())
         }
-        why = again => Err(Failure::failed(format!("stopped at once: {why} again"))),
+        why = again => Err(Failure::failed(format!("stopped at once: {} again", why?))),
         () = tokio::time::sleep(STOP_MAX) => {
             Err(Failure::failed(format!("not stopped within {} s; ended anyway", STOP_MAX.as_secs())))
         }

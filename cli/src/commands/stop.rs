@@ -57,7 +57,8 @@ pub async fn run(client: &Client, node: NodeId, when_safe: bool, format: Format)
         tokio::time::sleep(LOOK).await;
     }
     print_result(format, &format!("node {node} has stopped"), json!({ "node": node, "stopped": true }))?;
-    note(format, "To start it again, on its machine: systemctl start braid");
+    // The process may finish its last calls for some more seconds. Until then, `systemctl start` would do nothing.
+    note(format, "To start it again, on its machine: systemctl restart braid");
     Ok(())
 }
 

@@ -1,16 +1,17 @@
 //! What an operator types while a cluster is in trouble, against real nodes.
 #![allow(clippy::too_many_lines)] // a long story
 
-use std::io::Read;
-use std::net::TcpListener;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
 use braid_admin::scan::Scan;
 use braid_client::Position;
-use braid_jepsen::cluster::{BOUND, Cluster, KEY, command};
+use braid_jepsen::cluster::{BOUND, Cluster, KEY, command, signal};
 use flate2::read::GzDecoder;
+use rustix::process::Signal;
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_braid");
@@ -74,8 +75,14 @@ async fn a_node_is_stopped_and_replaced() {
     let refused = braid(&cluster, &["cluster", "replace-node", "--from", "1", "--to", "4"]);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("node 1 answers"));
 
-    let (out, _) = expect(0, &cluster, &["node", "stop", "1", "--when-safe"]);
+    // A client that sends HTTP/2's preface and then hangs keeps the process alive beyond the command.
+    let mut hung = TcpStream::connect(cluster.endpoints()[0].as_str()).expect("a connection");
+    hung.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("the node reads it");
+    let (out, err) = expect(0, &cluster, &["node", "stop", "1", "--when-safe"]);
     assert_eq!(out, "node 1 has stopped\n");
+    assert!(err.contains("systemctl restart braid"), "{err}");
+    signal(cluster.process(0), Signal::TERM); // as that command does
+    drop(hung);
     assert_eq!(cluster.exit_code(0).await, Some(0), "a service manager would start it again");
     let (_, err) = expect(4, &cluster, &["node", "stop", "2"]);
     assert!(err.contains("node 2 can't be stopped now") && err.contains("--when-safe"), "{err}");

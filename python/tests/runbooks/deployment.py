@@ -31,7 +31,10 @@ systemctl() {
   case "$*" in
     'enable braid') ;;
     'stop braid') if [ -n "$node" ]; then kill $node; wait $node; fi ;;
-    'restart braid') systemctl stop braid && systemctl start braid ;;
+    'restart braid')
+      # After `braid node stop`, the process may be gone already.
+      if [ -n "$node" ]; then kill $node 2>/dev/null || true; fi
+      systemctl start braid ;;
     'start braid' | 'enable --now braid')
       # systemd holds a start back until the stopping process has ended.
       if [ -n "$node" ]; then wait $node; fi

@@ -111,7 +111,7 @@ impl Cluster {
         let line = line.replace("NODE", &(i + 1).to_string());
         if line.starts_with("sudo apt install") {
             self.configs[i].level = new;
-        } else if line == "sudo systemctl start braid" {
+        } else if line == "sudo systemctl restart braid" {
             let start = Instant::now();
             // The old socket may still exist for a moment.
             self.nodes[i] = loop {
