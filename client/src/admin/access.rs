@@ -178,7 +178,8 @@ impl Client {
     /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
-    /// `InvalidArgument`: the name or the policy is malformed. Refused: the nodes ask nobody for an access key.
+    /// `InvalidArgument`: the name or the policy is malformed. Refused: the nodes ask nobody for an access key, or their
+    /// credentials file has this user.
     pub async fn put_user(&self, name: &str, policy: Option<&str>) -> Result<(), Error> {
         let (account, name) = account_and_name(name);
         let user = PutUser { account, name, policy: policy.map(str::to_owned) };
@@ -190,7 +191,7 @@ impl Client {
     /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
-    /// `NotFound`: there is no such user.
+    /// `NotFound`: there is no such user. Refused: the nodes' credentials file has this user.
     pub async fn delete_user(&self, name: &str) -> Result<(), Error> {
         let (account, name) = account_and_name(name);
         let user = DeleteUser { account, name };

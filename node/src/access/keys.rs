@@ -292,10 +292,13 @@ impl Keys {
 
     /// A user by account and name, without the limits of any key.
     pub fn user(&self, id: &UserId) -> Option<Arc<User>> {
+        self.file_user(id).or_else(|| self.0.catalog.read().expect("no panic while locked").users.get(id).cloned())
+    }
+
+    /// The user with this account and name in the credentials file.
+    pub fn file_user(&self, id: &UserId) -> Option<Arc<User>> {
         let file = self.0.file.read().expect("no panic while locked");
-        let in_file =
-            file.values().map(|key| &key.user).find(|user| user.account == id.account && user.name == id.name);
-        in_file.cloned().or_else(|| self.0.catalog.read().expect("no panic while locked").users.get(id).cloned())
+        file.values().map(|key| &key.user).find(|user| user.account == id.account && user.name == id.name).cloned()
     }
 
     /// The catalog's users, and the user of each key in the credentials file.

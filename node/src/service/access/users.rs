@@ -28,6 +28,7 @@ pub struct NewKey {
 impl AccessControl {
     /// Creates a user, or replaces the user's policy. `None`: the user may do everything in the account.
     pub async fn put_user(&self, call: &Call, user: UserId, policy: Option<String>) -> Result<(), Error> {
+        self.check_not_in_file(&user, "change the policy there, on every node, or choose another name")?;
         if let Some(text) = &policy {
             self.accept_policy(Policy::of_user(text)).await?;
         }
@@ -42,7 +43,18 @@ impl AccessControl {
 
     /// Deletes a user and the user's access keys.
     pub async fn delete_user(&self, call: &Call, user: UserId) -> Result<(), Error> {
+        let advice = "remove the user's keys there first, on every node; `braid access key delete` deletes other keys";
+        self.check_not_in_file(&user, advice)?;
         self.change_access(call, AccessChange::DeleteUser { user }).await
+    }
+
+    /// A change in the catalog would reach only a namesake, and the keys in the file would keep their rights.
+    fn check_not_in_file(&self, user: &UserId, advice: &str) -> Result<(), Error> {
+        if self.keys.as_ref().is_some_and(|keys| keys.file_user(user).is_some()) {
+            let why = format!("user {} is in the credentials file, so nothing was changed: {advice}", user.name);
+            return Err(Error::new(Reason::NotPossible, why));
+        }
+        Ok(())
     }
 
     /// Creates an access key. `valid`: how long it can be used.

@@ -1,5 +1,6 @@
 //! A restriction holds or is refused, and a least-privilege policy is enough.
 
+use braid_proto::v1::change_access_request::DeleteUser;
 use braid_proto::v1::change_attributes_request::Change as Attribute;
 use tonic::Code;
 
@@ -14,6 +15,20 @@ fn everything() -> Value {
 
 fn change(stream: &str, change: Attribute) -> v1::ChangeAttributesRequest {
     v1::ChangeAttributesRequest { stream_name: stream.into(), change: Some(change), ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_of_the_credentials_file_is_neither_changed_nor_deleted() {
+    let mut node = Secured::start().await;
+    let changed = node.set_user(HOME, "reader", &[everything()]).await.unwrap_err();
+    let delete = DeleteUser { account: HOME.into(), name: "reader".into() };
+    let deleted = node.change_access(Change::DeleteUser(delete)).await.unwrap_err();
+    for refused in [changed, deleted] {
+        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
+        assert!(refused.message().contains("credentials file"), "{refused:?}");
+    }
+    node.set_user("111122223333", "reader", &[everything()]).await.expect("another account's user");
+    node.cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
