@@ -18,7 +18,7 @@ use super::salvage;
 use super::stop;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, print_json, print_line, print_result, print_table, table};
+use crate::output::{Format, print_json, print_line, print_result, print_table, print_warning, table};
 
 /// Interval between progress checks.
 const LOOK: Duration = Duration::from_millis(500);
@@ -135,13 +135,17 @@ pub struct Rebalance {
 /// Examples:
 ///   braid safe-to-stop 2
 ///   braid safe-to-stop a
+///   braid safe-to-stop --zone 3
 ///   braid safe-to-stop 2 && systemctl stop braid
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct SafeToStop {
-    /// Node ids, or the name of a zone
-    #[arg(required = true, value_name = "NODE|ZONE")]
+    /// Node ids, or the name of a zone. A number is always a node's id
+    #[arg(required_unless_present = "zone", value_name = "NODE|ZONE")]
     what: Vec<String>,
+    /// A zone's name, also if it is a number
+    #[arg(long, value_name = "ZONE")]
+    zone: Option<String>,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -241,10 +245,14 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
 
 pub async fn safe_to_stop(args: SafeToStop, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let client = endpoints.connect().await?;
-    let (mut nodes, mut zone) = (Vec::new(), None);
+    let mut nodes = Vec::new();
+    let mut zone = args.zone;
     for what in args.what {
         match (what.parse(), &zone) {
-            (Ok(node), _) => nodes.push(NodeId(node)),
+            (Ok(node), _) => {
+                warn_of_namesake_zone(&client, &what, NodeId(node), format).await;
+                nodes.push(NodeId(node));
+            }
             (Err(_), None) => zone = Some(what),
             (Err(_), Some(zone)) => {
                 return Err(Failure::usage(format!("{zone} and {what}: one zone at a time can be asked about")));
@@ -275,6 +283,14 @@ pub async fn safe_to_stop(args: SafeToStop, endpoints: &Endpoints, format: Forma
     match answer.safe {
         true => Ok(()),
         false => Err(Failure::new(Exit::Refused, "")),
+    }
+}
+
+/// Warns if a node's id is also the name of a zone with other nodes.
+async fn warn_of_namesake_zone(client: &Client, text: &str, node: NodeId, format: Format) {
+    // Unlike the cluster's status, this call needs no further permission. It fails if there is no such zone.
+    if client.safe_to_stop(&[], Some(text)).await.is_ok_and(|zone| zone.nodes != [node]) {
+        print_warning(&format!("{text} means node {node} here. To ask about zone {text}, write --zone {text}"), format);
     }
 }
 

@@ -173,6 +173,27 @@ async fn a_node_is_not_replaced_while_one_of_its_groups_has_no_quorum() {
     expect(0, &cluster, &replace("--no-wait")); // a repeated command needs no quorum of the group
 }
 
+/// Node 1 is in zone 2, node 2 in zone 1, and node 3 in zone 3.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_zone_with_a_number_as_its_name_can_be_asked_about() {
+    let dir = tempfile::tempdir().expect("a directory for the nodes");
+    let data_dirs = (1..=3).map(|id| dir.path().join(format!("node-{id}"))).collect();
+    let mut cluster = Cluster::configure(Path::new(BINARY), SETTINGS, dir, data_dirs);
+    for i in 0..3 {
+        let text = std::fs::read_to_string(cluster.config(i)).expect("a configuration");
+        let text = text.replace("\"a\"", "\"2\"").replace("\"b\"", "\"1\"").replace("\"c\"", "\"3\"");
+        std::fs::write(cluster.config(i), text).expect("a configuration");
+    }
+    cluster.start_all().await;
+    expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
+    for (what, node, warns) in [("1", 1, true), ("--zone=1", 2, false), ("3", 3, false)] {
+        let output = braid(&cluster, &["safe-to-stop", what, "-o", "json"]);
+        let answer: Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
+        assert_eq!(answer["nodes"], serde_json::json!([node]), "{what}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("write --zone"), warns, "{output:?}");
+    }
+}
+
 /// Once, the command waited for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_is_not_stopped_when_that_is_safe() {
