@@ -63,6 +63,10 @@ pub struct Definition {
 pub struct Tracked {
     /// The source's uid.
     pub source: String,
+    /// Identifies the database cluster, since another one uses the same oids and ids for other things. Empty until the source has
+    /// moved from its first cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub system_id: String,
     /// A table that replaces another of its name has another oid, and unrelated ids.
     pub oid: u32,
     /// For each column, the number that it keeps under any name. Empty if the source could not tell: it then reloads the table.

@@ -63,3 +63,10 @@ def shop(new_database):
 @pytest.fixture
 def warehouse(new_database):
     return new_database()
+
+
+@pytest.fixture
+def twins():
+    """Two new servers, which give out the same oids."""
+    with Server("postgres") as first, Server("postgres") as second:
+        yield Database(first), Database(second)

@@ -5,7 +5,7 @@ import json
 import subprocess
 
 from cluster import BOUND_S, wait_for
-from servers import PASSWORD
+from servers import PASSWORD, tool
 
 
 def capture(cli, database, stream, *flags):
@@ -26,6 +26,15 @@ def copy(cli, stream, database, table, *flags):
 def copy_database(cli, shop, stream, warehouse, *flags):
     """Creates the source `shop` with the delivery `shop-copy`."""
     capture(cli, shop, stream, "--table=public.*", "--copy-to", warehouse.url, "--copy-option=every=200ms", *flags)
+
+
+def move_by_dump(cli, old, new):
+    """Moves the source `shop` to another server, where the table `orders` gets the same oid."""
+    new(subprocess.check_output([tool("postgres") / "pg_dump", old.url], text=True))
+    oid = "SELECT 'orders'::regclass::oid"
+    assert new(oid) == old(oid)
+    cli("source", "update", "shop", "--from", new.url, PASSWORD, "--no-wait")
+    cli("source", "resolve", "shop", "--reload")
 
 
 def expect_equal(shop, warehouse, *tables):

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 from cluster import BOUND_S, wait_for
-from copies import column_types, copy_database, events, expect, expect_equal, expect_waiting
+from copies import column_types, copy_database, events, expect, expect_equal, expect_waiting, move_by_dump
 from servers import Database, Server
 
 DAYS = """
@@ -137,3 +137,28 @@ def test_a_new_table_with_an_excluded_name_waits_for_a_decision(cli, stream, sho
     assert "hush" not in json.dumps(events(stream, 1))
     cli("source", "update", "shop", "--table=public.rest")
     expect_equal(shop, warehouse, "rest")
+
+
+def test_a_restored_dump_is_matched_by_names(cli, stream, twins, warehouse):
+    """The dump has the tables in alphabetical order, so `products` gets the oid of `users`."""
+    old, new = twins
+    old("""CREATE TABLE orders (id int, legacy int, total int, tax int); CREATE TABLE users (id int, ssn text);
+        CREATE TABLE products (id int, item text); CREATE TABLE wallets (id int, legacy int, pin text, owner text);
+        ALTER TABLE orders DROP legacy, ADD PRIMARY KEY (id); ALTER TABLE wallets DROP legacy, ADD PRIMARY KEY (id);
+        ALTER TABLE users ADD PRIMARY KEY (id); ALTER TABLE products ADD PRIMARY KEY (id);
+        INSERT INTO orders VALUES (1, 100, 19); INSERT INTO users VALUES (1, 'hush');
+        INSERT INTO wallets VALUES (1, 'hush', 'Ann')""")
+    copy_database(cli, old, stream, warehouse, "--exclude-column=users.ssn", "--exclude-column=wallets.pin")
+    expect_equal(old, warehouse, "orders")
+    warehouse("CREATE VIEW revenue AS SELECT total FROM orders")
+    old("ALTER TABLE wallets RENAME pin TO code")
+    move_by_dump(cli, old, new)
+    new("UPDATE orders SET total = 200; INSERT INTO products VALUES (1, 'tea')")
+    expect_equal(new, warehouse, "orders", "products")
+    assert warehouse.rows("revenue") == ["(200)"]
+    expect_waiting(cli, "source", "shop", "public.wallets has no column")
+    exclusions = ["--exclude-column=users.ssn", "--exclude-column=wallets.code"]
+    cli("source", "update", "shop", "--unset=exclude-column", *exclusions)
+    new("UPDATE wallets SET owner = 'Bo'")
+    expect(lambda: warehouse.rows("wallets"), ["(1,Bo)"])
+    assert "hush" not in json.dumps(events(stream, 1))

@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from copies import capture, deliver, events, expect, expect_waiting
+from copies import capture, deliver, events, expect, expect_waiting, move_by_dump
 from lakes import query
 from servers import PASSWORD
 from test_iceberg_copy import described, expect_equal
@@ -71,6 +71,19 @@ def test_a_type_or_a_table_that_comes_back_keeps_its_values(cli, shop, stream, l
     ):
         shop(statements)
         expect_equal(shop, lake, "orders")
+
+
+def test_the_history_keeps_its_columns_after_a_dump_is_restored(cli, twins, stream, lake):
+    old, new = twins
+    old("""CREATE TABLE orders (id int PRIMARY KEY, legacy int, total int, tax int); ALTER TABLE orders DROP legacy;
+        INSERT INTO orders VALUES (1, 100, 19)""")
+    capture(cli, old, stream, *copy_to(lake))
+    expect_equal(old, lake, "orders")
+    move_by_dump(cli, old, new)
+    new("UPDATE orders SET total = 200")
+    expect_equal(new, lake, "orders")
+    history = query(lake / "public/orders", "SELECT DISTINCT total, tax FROM lake WHERE id = 1 ORDER BY total")
+    assert history.to_pylist() == [{"total": 100, "tax": 19}, {"total": 200, "tax": 19}]
 
 
 def test_a_partitions_column_has_its_type_even_if_the_table_begins_empty(cli, shop, stream, lake):

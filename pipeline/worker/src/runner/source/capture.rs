@@ -169,6 +169,9 @@ impl<'a> Capture<'a> {
             self.sql.query(&format!("CREATE PUBLICATION {} WITH (publish_via_partition_root)", runner.slot)).await?;
         }
         let is_new = self.output.front.lsn == 0;
+        if is_new {
+            self.identify_system().await?;
+        }
         self.replaces_rows = is_new && self.output.front.tables.is_empty() && self.follows_another_source().await?;
         self.update_tables().await?;
         self.replaces_rows = false;
@@ -228,6 +231,8 @@ impl<'a> Capture<'a> {
             base,
             verification,
             excluded_aliases,
+            system_id,
+            has_moved,
             ..
         } = std::mem::take(&mut self.output.front);
         self.output.front = SourceProgress {
@@ -238,9 +243,26 @@ impl<'a> Capture<'a> {
             base,
             verification,
             excluded_aliases,
+            system_id,
+            has_moved,
             ..Default::default()
         };
         self.output.drain().await
+    }
+
+    /// Another cluster may have given the same oids to other tables, and a restored dump has renumbered its columns. So there, each
+    /// table counts as a replacement of its namesake.
+    async fn identify_system(&mut self) -> Result<(), Stall> {
+        let mut replication = self.runner.connect(Mode::Replication).await?;
+        let System { id, timeline, .. } = System::identify(&mut replication).await?;
+        let front = &mut self.output.front;
+        if !front.system_id.is_empty() && front.system_id != id {
+            front.has_moved = true;
+            front.tables.iter_mut().for_each(|entry| entry.oid = UNBOUND);
+        }
+        front.system_id = id;
+        front.timeline = timeline;
+        Ok(())
     }
 
     /// Whether the stream has records, and no other source writes one of these tables there. A copy may then have rows from a
@@ -341,9 +363,7 @@ impl<'a> Capture<'a> {
     }
 
     async fn create_slot(&mut self) -> Result<(), Stall> {
-        let (front, mut replication) = (&mut self.output.front, self.runner.connect(Mode::Replication).await?);
-        let System { id, timeline, .. } = System::identify(&mut replication).await?;
-        (front.system_id, front.timeline) = (id, timeline);
+        let front = &mut self.output.front;
         let Publication { oid, xmin, .. } = Publication::read(&mut self.sql, self.runner.publication()).await?;
         (front.publication_oid, front.publication_xmin) = (oid, xmin);
         front.lsn = Slot::create(&mut self.sql, &self.runner.slot, self.server.version).await?.confirmed_lsn;

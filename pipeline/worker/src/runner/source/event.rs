@@ -12,7 +12,7 @@ use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::SourceRunner;
+use super::capture::Capture;
 use super::catalog::Table;
 use super::pgoutput::{Cell, Column};
 use super::value::Encoding;
@@ -59,21 +59,21 @@ impl Event<'_> {
 impl Relation {
     /// `key_order` has ids in the order of the table's index.
     pub fn new(
-        runner: &SourceRunner<'_>,
+        capture: &Capture<'_>,
         name: &TableName,
         entry: &SourceTable,
         columns: Vec<Column>,
         key_order: &[u32],
     ) -> Relation {
-        let context = &runner.candidate.context;
-        let database = runner.config.client.get_dbname().unwrap_or_default();
+        let context = &capture.runner.candidate.context;
+        let database = capture.runner.config.client.get_dbname().unwrap_or_default();
         let [source, database, schema, table] =
             [&*context.name, database, &name.schema, &name.table].map(|text| json!(text));
         let key = Value::from_iter(columns.iter().filter(|column| column.is_key).map(|column| &*column.name));
         let definition = Definition {
             columns: columns.iter().map(|column| column.name.clone()).collect(),
             types: columns.iter().map(|column| column.type_name.clone()).collect(),
-            tracked: entry.tracked.as_ref().map(|_| track(&context.uid, entry.oid, &columns, key_order)),
+            tracked: entry.tracked.as_ref().map(|_| track(capture, entry.oid, &columns, key_order)),
         };
         let mut relation = Relation {
             name: name.to_string(),
@@ -93,17 +93,17 @@ impl Relation {
     }
 
     /// The table as the catalog describes it, without its excluded columns.
-    pub fn of_table(runner: &SourceRunner<'_>, entry: &SourceTable, table: &Table) -> Relation {
+    pub fn of_table(capture: &Capture<'_>, entry: &SourceTable, table: &Table) -> Relation {
         let name = table.name();
         let mut columns = table.columns();
-        let excluded_names = runner.selection.excluded_columns(&name);
+        let excluded_names = capture.runner.selection.excluded_columns(&name);
         let excluded_ids = entry.tracked.as_ref().map_or(&[][..], |tracked| &tracked.excluded);
         columns.retain(|column| !excluded_ids.contains(&column.id) && !excluded_names.contains(column.name.as_str()));
-        Relation::new(runner, &name, entry, columns, &table.key_ids())
+        Relation::new(capture, &name, entry, columns, &table.key_ids())
     }
 
-    pub fn dropped(runner: &SourceRunner<'_>, name: &TableName, entry: &SourceTable) -> Relation {
-        let mut relation = Relation::new(runner, name, entry, Vec::new(), &[]);
+    pub fn dropped(capture: &Capture<'_>, name: &TableName, entry: &SourceTable) -> Relation {
+        let mut relation = Relation::new(capture, name, entry, Vec::new(), &[]);
         relation.set_generation(entry, Phase::Dropped);
         relation
     }
@@ -222,8 +222,11 @@ impl Relation {
     }
 }
 
-fn track(source: &str, oid: u32, columns: &[Column], key_order: &[u32]) -> Tracked {
-    let mut tracked = Tracked { source: source.into(), oid, ..Tracked::default() };
+fn track(capture: &Capture<'_>, oid: u32, columns: &[Column], key_order: &[u32]) -> Tracked {
+    let source: &str = &capture.runner.candidate.context.uid;
+    let front = &capture.output.front;
+    let system_id = if front.has_moved { front.system_id.clone() } else { String::new() };
+    let mut tracked = Tracked { source: source.into(), system_id, oid, ..Tracked::default() };
     let has_ids = columns.iter().all(|column| column.id != 0) && columns.iter().any(|column| column.is_key);
     if !has_ids {
         return tracked;

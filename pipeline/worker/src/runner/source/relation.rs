@@ -67,7 +67,7 @@ pub async fn describe(
     columns.retain(|_| *verdicts.next().unwrap_or(&true));
     let has_whole_old_rows = table.as_ref().is_none_or(|table| table.has_only_full_identities);
     let key = table.as_ref().map(Table::key_ids).unwrap_or_default();
-    let relation = Relation::new(capture.runner, &name, &entry, columns, &key);
+    let relation = Relation::new(capture, &name, &entry, columns, &key);
     let partitioned = table.filter(|table| table.is_partitioned && entry.tracked.is_some());
     let partitions = partitioned.map(|table| table.parts.iter().map(|part| part.oid).collect());
     Ok(Some(Described { index, relation, is_included, has_whole_old_rows, partitions }))

@@ -203,7 +203,7 @@ impl Snapshot<'_, '_> {
     }
 
     fn relation(&self, index: usize, table: &Table) -> Relation {
-        Relation::of_table(self.capture.runner, &self.capture.output.front.tables[index], table)
+        Relation::of_table(self.capture, &self.capture.output.front.tables[index], table)
     }
 
     /// Notes that only records from now on can have rows after the stored key.

@@ -156,7 +156,8 @@ async fn announce_migrations(capture: &mut Capture<'_>, point: &Point) -> Result
     for mut entry in capture.output.front.tables.clone() {
         let name = capture.name(&entry).expect("a tracked table has its name");
         let Some(table) = find(&point.catalog, &name) else {
-            announce(capture, point, &Relation::dropped(runner, &name, &entry))?;
+            let relation = Relation::dropped(capture, &name, &entry);
+            announce(capture, point, &relation)?;
             continue;
         };
         // A table that has replaced the entry's gets its own entry after the next inspection.
@@ -170,7 +171,8 @@ async fn announce_migrations(capture: &mut Capture<'_>, point: &Point) -> Result
                 _ => {}
             }
             if (announces_all || migration != Migration::None) && !entry.needs_truncation {
-                announce(capture, point, &Relation::of_table(runner, &entry, table))?;
+                let relation = Relation::of_table(capture, &entry, table);
+                announce(capture, point, &relation)?;
             }
         }
         entries.push(entry);

@@ -54,7 +54,7 @@ pub async fn begin(capture: &mut Capture<'_>, Point { session, lsn, catalog }: P
     let mut tables = Vec::new();
     for entry in front.tables.iter().filter(|entry| !entry.is_waiting()) {
         let table = capture.name(entry).and_then(|name| find(&catalog, &name));
-        tables.extend(table.map(|table| Compared::new(table, &Relation::of_table(runner, entry, table))));
+        tables.extend(table.map(|table| Compared::new(table, &Relation::of_table(capture, entry, table))));
     }
     for problem in capture.problems.iter().filter(|problem| !problem.is_loss) {
         add_table(&mut result, vec![whole_table(&problem.table.to_string(), &problem.text)]);

@@ -33,6 +33,8 @@ pub struct Layout {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Origin {
     source: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    system_id: String,
     oid: u32,
     columns: Vec<Mapping>,
 }
@@ -77,7 +79,8 @@ impl Layout {
 
 impl Origin {
     fn has(&self, version: &Version) -> bool {
-        self.source == version.tracked.source && self.oid == version.tracked.oid
+        let tracked = &version.tracked;
+        self.source == tracked.source && self.system_id == tracked.system_id && self.oid == tracked.oid
     }
 }
 
@@ -118,6 +121,7 @@ impl<'a> Draft<'a> {
         origins.iter().position(|origin| origin.has(version)).unwrap_or_else(|| {
             origins.push(Origin {
                 source: version.tracked.source.clone(),
+                system_id: version.tracked.system_id.clone(),
                 oid: version.tracked.oid,
                 columns: Vec::new(),
             });

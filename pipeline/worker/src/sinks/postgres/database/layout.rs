@@ -30,8 +30,10 @@ const TYPES_WITH_ONE_SPELLING: [&str; 9] = [
 /// Part of a stored format.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Layout {
-    /// The source's uid and the table's oid, for which the ids hold.
+    /// The source's uid, its database cluster and the table's oid, for which the ids hold.
     pub source: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub system_id: String,
     pub oid: u32,
     /// The version of the source that has last asked for a reload.
     pub reload: u64,
@@ -74,6 +76,7 @@ impl Layout {
         };
         Layout {
             source: tracked.source.clone(),
+            system_id: tracked.system_id.clone(),
             oid: tracked.oid,
             reload: tracked.reload,
             columns: tracked.ids.iter().enumerate().map(column).collect(),
@@ -128,7 +131,7 @@ impl Layout {
             |column: &Column| wanted.current().find(|other| other.name == column.name).map_or(NO_ID, |other| other.id);
         let key = self.key.iter().filter_map(|id| self.column(*id)).map(rebound_id).collect();
         let columns = self.columns.iter().map(|column| Column { id: rebound_id(column), ..column.clone() }).collect();
-        Layout { source: wanted.source.clone(), oid: wanted.oid, reload: self.reload, columns, key }
+        Layout { reload: self.reload, columns, key, ..wanted.clone() }
     }
 
     /// `wanted` must have the same ids. With `drops`, a column goes when the source's does.

@@ -172,7 +172,8 @@ impl<'a> Editor<'a> {
     async fn align(&self, live: &Layout, wanted: &Layout, is_requested: bool) -> Result<Migration, TableError> {
         let is_same_source = live.source == wanted.source;
         let is_requested = is_requested || !is_same_source || live.reload != wanted.reload;
-        let live = if is_same_source && live.oid == wanted.oid { live.clone() } else { live.rebind(wanted) };
+        let is_same_table = is_same_source && live.system_id == wanted.system_id && live.oid == wanted.oid;
+        let live = if is_same_table { live.clone() } else { live.rebind(wanted) };
         let mut migration = live.migrate(wanted, self.copy.drops);
         migration.layout.reload = wanted.reload;
         match &migration.conflict {
