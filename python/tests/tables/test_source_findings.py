@@ -7,7 +7,18 @@ import tempfile
 
 import pytest
 from cluster import wait_for
-from copies import capture, column_types, copy, copy_database, events, expect, expect_equal, expect_waiting, run
+from copies import (
+    capture,
+    column_types,
+    copy,
+    copy_database,
+    events,
+    expect,
+    expect_equal,
+    expect_processed,
+    expect_waiting,
+    run,
+)
 from servers import PASSWORD, Database, Server
 
 ORDERS = "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'a'), (2, 'b');"
@@ -67,6 +78,29 @@ def test_an_upsert_that_is_older_than_its_source_takes_only_its_namesake(cli, st
     capture(cli, shop, stream, "--table=orders", "--table=carts")
     shop("TRUNCATE carts; INSERT INTO orders VALUES (3, 'c')")
     expect_equal(shop, warehouse, "orders")
+
+
+@pytest.mark.parametrize("gone", ["table", "source"])
+def test_an_upsert_passes_over_a_table_that_is_no_longer_read(cli, stream, shop, warehouse, workers, gone):
+    shop(f"{ORDERS} CREATE TABLE carts (id int PRIMARY KEY); INSERT INTO carts VALUES (1)")
+    copy(cli, stream, warehouse, "orders", "--upsert=id", "--create-table=id int, note string")
+    cli("delivery", "pause", "orders")
+    capture(cli, shop, stream, "--table=orders", "--table=carts")
+    events(stream, 3)
+    shop("DELETE FROM carts")
+    events(stream, 4)
+    if gone == "table":
+        cli("source", "update", "shop", "--remove-table=carts")
+    else:
+        cli("source", "delete", "shop", "--yes")
+    workers.stop()
+    workers.add()
+    cli("delivery", "resume", "orders")
+    if gone == "source":
+        expect_waiting(cli, "delivery", "orders", "update the delivery with --source-table")
+        cli("delivery", "update", "orders", "--source-table=orders")
+    expect_processed(cli, "orders", 4)
+    assert warehouse.rows("orders") == shop.rows("orders")
 
 
 def test_truncating_a_table_that_was_swapped_out_empties_no_copy(cli, stream, shop, warehouse):

@@ -57,7 +57,7 @@ impl TableFilter {
     pub async fn apply(&self, transformed: Transformed) -> Result<Transformed, Stall> {
         let choice = self.choose()?;
         let is_upsert = self.is_upsert;
-        Ok(self.worker.compute(move || filter(transformed, &choice, is_upsert)).await)
+        self.worker.compute(move || filter(transformed, &choice, is_upsert)).await
     }
 
     fn choose(&self) -> Result<Choice, Stall> {
@@ -73,19 +73,22 @@ impl TableFilter {
         }
         if sources.is_empty() {
             Ok(if self.has_program { Choice::All } else { Choice::Unknown(self.target.clone()) })
-        } else if names.len() == 1 && !sources.iter().any(Selection::has_wildcard) {
-            Ok(Choice::All)
         } else if let [namesake] = Vec::from_iter(&namesakes)[..] {
             Ok(Choice::Only(self.chosen.get_or_init(|| namesake.clone()).clone()))
         } else if self.has_program {
             Ok(Choice::All)
+        } else if let [name] = Vec::from_iter(&names)[..]
+            && !sources.iter().any(Selection::has_wildcard)
+        {
+            // The stream may still have the events of tables that the source has read before.
+            Ok(Choice::Only(name.clone()))
         } else {
             Err(Stall("the stream has the changes of several tables: update the delivery with --source-table".into()))
         }
     }
 }
 
-fn filter(mut transformed: Transformed, choice: &Choice, is_upsert: bool) -> Transformed {
+fn filter(mut transformed: Transformed, choice: &Choice, is_upsert: bool) -> Result<Transformed, Stall> {
     for row in std::mem::take(&mut transformed.rows) {
         let Ok(Envelope { op, source }) = serde_json::from_slice(&row.data) else {
             transformed.rows.push(row);
@@ -94,6 +97,11 @@ fn filter(mut transformed: Transformed, choice: &Choice, is_upsert: bool) -> Tra
         match choice {
             _ if is_upsert && op == ANNOUNCEMENT && source.number.is_some() => transformed.filtered += 1,
             Choice::Only(name) if !source.is_of(name) => transformed.filtered += 1,
+            // The delivery waits and rejects nothing, because a new source's events can arrive before the heartbeat that names it.
+            Choice::Unknown(target) if source.number.is_some() && source.table.0 != **target => {
+                let advice = "the stream has no source that names its tables: update the delivery with --source-table";
+                return Err(Stall(advice.into()));
+            }
             Choice::Unknown(target) if op == "t" && source.table.0 != **target => {
                 let message =
                     "the truncation may be of another table: update the delivery with --source-table, and replay";
@@ -102,5 +110,5 @@ fn filter(mut transformed: Transformed, choice: &Choice, is_upsert: bool) -> Tra
             _ => transformed.rows.push(row),
         }
     }
-    transformed
+    Ok(transformed)
 }
