@@ -174,6 +174,20 @@ def test_a_dumped_schema_is_taken_over_and_its_triggers_stay_silent(cli, stream,
     expect_equal(shop, warehouse, "users")
 
 
+def test_a_table_whose_key_has_a_nondeterministic_collation_is_not_taken_over(cli, stream, shop, warehouse):
+    schema = """CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TABLE logins (name text COLLATE caseless PRIMARY KEY);
+        CREATE TABLE users (id int PRIMARY KEY, name text COLLATE caseless);"""
+    shop(f"{schema} INSERT INTO logins VALUES ('Ann'); INSERT INTO users VALUES (1, 'Ann')")
+    warehouse(schema)
+    copy_database(cli, shop, stream, warehouse)
+    expect_waiting(cli, "delivery", "shop-copy", "has a nondeterministic collation")
+    expect_equal(shop, warehouse, "users")
+    warehouse('ALTER TABLE logins ALTER name TYPE text COLLATE "default"')
+    cli("source", "resolve", "shop", "--reload", "--table=logins")
+    expect_equal(shop, warehouse, "logins")
+
+
 @pytest.mark.parametrize(
     ("statement", "reason"),
     [
