@@ -150,6 +150,22 @@ def test_an_unlogged_partition_is_refused(cli, stream, shop):
     expect_waiting(cli, "source", "shop", "rest is a view, or an unlogged or foreign table")
 
 
+def test_a_partition_that_was_unlogged_for_a_while_is_a_loss(cli, stream, shop, warehouse):
+    shop("""CREATE TABLE days (id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE rest PARTITION OF days DEFAULT; INSERT INTO days VALUES (1)""")
+    capture(cli, shop, stream, "--table=days")
+    copy(cli, stream, warehouse, "days", "--upsert=id", "--create-table")
+    expect_equal(shop, warehouse, "days")
+    shop("ALTER TABLE rest SET UNLOGGED; INSERT INTO days VALUES (2)")
+    expect_waiting(cli, "source", "shop", "the WAL lacks its changes")
+    shop("ALTER TABLE rest SET LOGGED")
+    wait_for("it sees the table logged", lambda: "the WAL lacks" not in json.dumps(cli("source", "describe", "shop")))
+    expect_waiting(cli, "source", "shop", "resolve shop --reload --table public.days")
+    cli("source", "resolve", "shop", "--reload", "--table=days")
+    expect_equal(shop, warehouse, "days")
+    expect(lambda: cli("source", "describe", "shop")[0]["state"], "running")
+
+
 def test_an_old_row_is_whole_only_if_the_partitions_send_it(cli, stream, shop):
     shop("""CREATE TABLE days (id int PRIMARY KEY, note text) PARTITION BY LIST (id); ALTER TABLE days REPLICA IDENTITY FULL;
         CREATE TABLE rest PARTITION OF days DEFAULT; INSERT INTO days VALUES (1, 'a')""")

@@ -88,11 +88,16 @@ impl Planner<'_> {
             let entry = known.cloned().unwrap_or_else(|| self.new_entry(name));
             return self.bind(name, entry, table, plan).or(known.cloned());
         };
-        match table.filter(|table| is_intact(bound, table)) {
-            None => plan.lose(name, format!("{name} was dropped, renamed, replaced or taken out of the publication")),
-            Some(table) => plan.report(name, table.unlogged_problem()),
+        let mut entry = bound.clone();
+        if let Some(problem) = table.and_then(Table::unlogged_problem) {
+            plan.report(name, Some(problem));
+            // The loss must still be reported when the table is logged again.
+            entry.membership_oid = SourceTable::INTERRUPTED;
         }
-        Some(bound.clone())
+        if table.is_none_or(|table| !is_intact(&entry, table)) {
+            plan.lose(name, format!("{name} was dropped, renamed, replaced, unlogged or taken out of the publication"));
+        }
+        Some(entry)
     }
 
     /// With tracking, a table that replaces another gets a new entry, and so a new snapshot.
