@@ -41,6 +41,22 @@ def test_columns_and_tables_carry_over(cli, stream, shop, warehouse, workers, is
     assert cli("source", "verify", "shop")[0]["equal"]
 
 
+def test_rows_that_change_without_the_index_of_their_identity_are_reloaded(cli, stream, shop, warehouse):
+    def add_index(table):
+        return f"CREATE UNIQUE INDEX {table}_id ON {table} (id); ALTER TABLE {table} REPLICA IDENTITY USING INDEX {table}_id;"
+
+    tables = {"seats": "", "desks": "PRIMARY KEY"}
+    for table, key in tables.items():
+        shop(f"""CREATE TABLE {table} (id int NOT NULL, name text {key}); {add_index(table)}
+            INSERT INTO {table} VALUES (1, 'Ann'), (2, 'Bo')""")
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, *tables)
+    for table in tables:
+        shop(f"""BEGIN; ALTER TABLE {table} REPLICA IDENTITY FULL; DROP INDEX {table}_id;
+            UPDATE {table} SET id = 3 - id; {add_index(table)} COMMIT""")
+    expect_equal(shop, warehouse, *tables)
+
+
 def test_a_migration_of_an_idle_table_carries_over(cli, stream, shop, warehouse):
     shop(SHOP)
     copy_database(cli, shop, stream, warehouse)

@@ -40,6 +40,7 @@ const COPY_TYPE: &str = r#"CASE
 const TABLES: &str = r#"
     SELECT c.oid::bigint, nspname AS schema, relname AS table, format('%I.%I', nspname, relname) AS sql_name,
         relkind = 'p' AS is_partitioned, relreplident = 'd' AS has_default_identity, relnatts AS attribute_count,
+        relreplident = 'i' AS has_index_identity,
         relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^(pg_.*|information_schema|braid)$'
             AND relname NOT IN ('braid_positions', 'braid_versions')
             AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')) AS is_ordinary,
@@ -130,6 +131,7 @@ pub struct Table {
     /// A pattern can match it: it is no partition, and belongs to no extension, nor to PostgreSQL or Braid.
     pub is_ordinary: bool,
     has_default_identity: bool,
+    has_index_identity: bool,
     pub has_only_full_identities: bool,
     /// The table or partition whose changes the WAL lacks.
     unlogged: Option<String>,
@@ -270,6 +272,10 @@ impl Table {
     pub fn key_ids(&self) -> Vec<u32> {
         let number = |name: &String| Some(self.attributes.iter().find(|attribute| attribute.name == *name)?.number);
         self.key.iter().filter_map(number).collect()
+    }
+
+    pub fn is_keyed_by_primary_key(&self) -> bool {
+        self.primary_key_oid != 0 && !self.has_index_identity
     }
 
     /// Without one, the database refuses to update or delete rows while the table is published.

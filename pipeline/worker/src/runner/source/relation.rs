@@ -113,11 +113,11 @@ fn identify(capture: &mut Capture<'_>, index: usize, table: Option<&Table>, colu
 }
 
 /// With REPLICA IDENTITY FULL, a change doesn't show whether its table had a key. If it had none, two rows may have shared a value
-/// of today's key, and readers would keep only one of them.
+/// of today's key, and readers would keep only one of them. Only a primary key is known to have lasted since the shape.
 fn check_key(capture: &mut Capture<'_>, index: usize, table: Option<&Table>) {
     let entry = &mut capture.output.front.tables[index];
     let Some(shape) = entry.tracked.as_ref().and_then(|tracked| tracked.shape.as_ref()) else { return };
-    if table.is_some_and(|table| shape::has_other_key(shape, table)) {
+    if table.is_some_and(|table| !table.is_keyed_by_primary_key() || shape::has_other_key(shape, table)) {
         request_snapshot(entry, &capture.runner.spec);
     }
 }
