@@ -80,6 +80,14 @@ def test_a_dropped_column_or_table_stays_unless_the_user_asks(cli, stream, shop,
     assert column_types(warehouse, "keyless") == (None if drops else {"id": "integer"})
 
 
+def test_a_dropped_table_with_a_full_identity_gets_its_last_changes(cli, stream, shop, warehouse):
+    shop(f"{SHOP} ALTER TABLE users REPLICA IDENTITY FULL")
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "users")
+    shop("BEGIN; UPDATE users SET age = 31; DROP TABLE users; COMMIT")
+    expect(lambda: warehouse.rows("users"), ["(1,Ann,31)"])
+
+
 @pytest.mark.parametrize(
     ("migration", "reason"),
     [

@@ -113,6 +113,7 @@ fn a_sources_state_keeps_its_bytes() {
         parts: 4,
         files: 5,
         primary_key_oid: None,
+        key: Vec::new(),
     };
     let tracked = TrackedTable {
         name: "t".into(),
@@ -153,6 +154,8 @@ fn a_sources_state_keeps_its_bytes() {
     assert_eq!(SourceState::decode(golden).unwrap(), state);
     let without_key = TableShape { primary_key_oid: Some(0), ..TableShape::default() };
     assert_eq!(without_key.encode_to_vec(), b"8\0");
+    let with_key = TableShape { key: vec![2, 1], ..TableShape::default() };
+    assert_eq!(with_key.encode_to_vec(), b"B\x02\x02\x01");
 }
 
 #[test]

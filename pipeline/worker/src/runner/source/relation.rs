@@ -56,7 +56,10 @@ pub async fn describe(
     let ids = identify(capture, index, table.as_ref(), &columns);
     if message.has_full_identity {
         check_key(capture, index, table.as_ref());
-        mark_key(&mut columns, table.as_ref(), &ids);
+        match &table {
+            Some(table) => mark_key(&mut columns, table, &ids),
+            None => mark_stored_key(&mut columns, &entry, &ids),
+        }
     }
     for (column, id) in columns.iter_mut().zip(ids) {
         column.id = id;
@@ -123,14 +126,22 @@ fn check_key(capture: &mut Capture<'_>, index: usize, table: Option<&Table>) {
 }
 
 /// With REPLICA IDENTITY FULL, the message calls every column a key. The catalog has today's key, which may have been renamed.
-fn mark_key(columns: &mut [Column], table: Option<&Table>, ids: &[u32]) {
-    let current = table.map(Table::columns).unwrap_or_default();
+fn mark_key(columns: &mut [Column], table: &Table, ids: &[u32]) {
+    let current = table.columns();
     let position = |(nth, key): (usize, &Column)| {
         let by_id = ids.iter().position(|id| *id == key.id);
         by_id.or_else(|| columns.iter().position(|column| column.name == key.name)).unwrap_or(nth)
     };
     let key = Vec::from_iter(current.iter().enumerate().filter(|(_, column)| column.is_key).map(position));
     columns.iter_mut().enumerate().for_each(|(nth, column)| column.is_key = key.contains(&nth));
+}
+
+/// Like [`mark_key`], for a table that the catalog no longer has.
+fn mark_stored_key(columns: &mut [Column], entry: &SourceTable, ids: &[u32]) {
+    let shape = entry.tracked.as_ref().and_then(|tracked| tracked.shape.as_ref());
+    for (nth, column) in columns.iter_mut().enumerate() {
+        column.is_key = shape.zip(ids.get(nth)).is_some_and(|(shape, id)| shape.key.contains(id));
+    }
 }
 
 /// Without ids, a column may be an excluded one under another name. So only those pass that are known to be included today.

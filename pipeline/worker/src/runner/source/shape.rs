@@ -41,6 +41,7 @@ pub fn of_table(table: &Table) -> TableShape {
         parts: parts_hash(&parts),
         files: files_hash(&parts),
         primary_key_oid: Some(table.primary_key_oid),
+        key: table.key_ids(),
     }
 }
 
