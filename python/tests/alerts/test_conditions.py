@@ -136,6 +136,27 @@ def test_an_early_update_keeps_the_keys_of_old_records(client, cli, stream, repl
     cli("alert", "delete", "dead", "--yes")
 
 
+def test_an_update_may_begin_or_cease_to_compute_with_a_numeric_key(client, cli, stream, replace_worker):
+    def fire(device):
+        def totals():
+            return cli("alert", "describe", "hot")[0]["totals"]
+
+        put(stream, [{"device": device, "temp": 35}])
+        # The checkpoint that counts the record comes with the key's type.
+        wait_for("a checkpoint", lambda: totals()["delivered"] + totals()["failed"] == device)
+        assert totals()["failed"] == 0
+        assert states(transitions(client, stream, "hot", device))[-1] == ("firing", str(device))
+
+    replace_worker()
+    cli("alert", "create", "hot", "--stream", stream.name, "--by=device", "--when=temp > 30")
+    fire(1)
+    cli("alert", "update", "hot", "--where=device <> 99")
+    fire(2)
+    cli("alert", "update", "hot", "--unset=where")
+    fire(3)
+    cli("alert", "delete", "hot", "--yes")
+
+
 def test_keys_and_signs_of_life_in_any_spelling(client, cli, stream, replace_worker):
     replace_worker()
     cli("alert", "create", "ids", "--stream", stream.name, "--by=device", "--when=temp > 30")

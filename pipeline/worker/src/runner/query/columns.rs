@@ -145,6 +145,14 @@ impl Columns {
         self.watch_ordered();
     }
 
+    /// Lets the next values decide these fields' types. This breaks the invariant, so only an update may do it.
+    pub fn forget_types(&mut self, is_stale: impl Fn(&Field) -> bool) {
+        // Without such a field, a successor would take its name for the metadata.
+        let hides_metadata = |field: &Field| metadata_names().any(|name| name.eq_ignore_ascii_case(&field.name));
+        self.inferred.fields.retain(|field| !is_stale(field) || hides_metadata(field));
+        self.watch_ordered();
+    }
+
     /// Also refuses a record for a field that the SQL only passes on.
     pub fn check_all_fields(&mut self) {
         (self.reads.passes_on, self.reads.row) = (false, None);

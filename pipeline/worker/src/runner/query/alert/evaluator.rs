@@ -42,7 +42,7 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// `query` is the alert's, with the time from which it is read. Of `stored`, only the warnings count.
+    /// `query` is the alert's, with the time from which it is read. Of `stored`, only the version and the warnings count.
     pub async fn new(
         spec: &'a Alert,
         query: &Query,
@@ -54,8 +54,12 @@ impl<'a> Setup<'a> {
         let mut engine = Engine::start(query, limits).await.map_err(condition::without_position)?;
         let blank = QueryProgress { version: stored.version, warnings: stored.warnings.clone(), ..Default::default() };
         let mut columns = engine.all_columns(inferred)?;
-        let paths = spec.by.iter().map(|field| Vec::from_iter(field.split('.').map(str::to_owned)));
-        columns.identifiers = paths.filter(|path| !spec.computes_with(&path[0])).collect();
+        let paths = Vec::from_iter(spec.by.iter().map(|field| Vec::from_iter(field.split('.').map(str::to_owned))));
+        if stored.version != version {
+            // An update may change whether a key's numbers count as text.
+            columns.forget_types(|field| paths.iter().any(|path| path[0].eq_ignore_ascii_case(&field.name)));
+        }
+        columns.identifiers = paths.into_iter().filter(|path| !spec.computes_with(&path[0])).collect();
         if condition::reads_no_field(spec) {
             // `take` replaces each record's data with JSON, whatever format the stream declares.
             columns.decoder = None;
