@@ -26,7 +26,7 @@ pub const EXPRESSION_BYTES_MAX: usize = 2 << 10;
 /// A worker reads the records of this time again after a failure, so retention must exceed it.
 pub const HOLD_MS_MAX: u64 = 168 * HOUR_MS;
 pub const FORGET_MS_MAX: u64 = 8_760 * HOUR_MS;
-/// It adds to the delay of every transition that waits for a time.
+/// It adds to the delay of every transition.
 pub const LATE_MS_DEFAULT: u64 = 1_000;
 pub const LATE_MS_MAX: u64 = 300_000;
 /// Long enough for a thousand transitions to pass one shard's write limit.

@@ -27,7 +27,8 @@ pub struct Evaluator<'a> {
     pub tracker: Tracker,
     /// It gets all records from this time on. About an earlier time, it can't say that none has come.
     complete_since_ms: i64,
-    /// What [`Evaluator::take`] has made, and the tracker has yet to get.
+    /// What [`Evaluator::take`] has made, and the tracker has yet to get. Those that wait for the watermark need no
+    /// checkpoint: a successor reads their records again, and writes every transition after the tracker's clock.
     observations: Vec<Observation>,
     frontier_ms: u64,
 }
@@ -137,11 +138,19 @@ impl Evaluator<'_> {
             Some(_) => self.state.checkpoint().closed_ms.unwrap_or(0),
             None => self.frontier_ms as i64 - self.spec.late_ms() as i64,
         };
-        let mut observations = std::mem::take(&mut self.observations);
+        // Another shard may still commit an earlier record of the same key, which the tracker would then ignore.
+        let must_wait = |moment: Moment| matches!(moment.cause, Cause::Record { .. }) && moment.time_ms > watermark_ms;
         block_in_place(|| {
-            observations.sort_by_key(|observation| observation.moment);
-            self.tracker.step(observations, watermark_ms)
+            let mut due =
+                Vec::from_iter(self.observations.extract_if(.., |observation| !must_wait(observation.moment)));
+            due.sort_by_key(|observation| observation.moment);
+            self.tracker.step(due, watermark_ms)
         })
+    }
+
+    /// The number of observations that wait for the watermark.
+    pub fn waiting(&self) -> usize {
+        self.observations.len()
     }
 
     /// A partial window has no outcome. It only makes its keys known.

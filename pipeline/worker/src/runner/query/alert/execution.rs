@@ -35,6 +35,8 @@ const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// A key's entries in the tracker, and its transition in the changelog, with the allocator's share.
 const KEY_BYTES: u64 = 400;
 const FIRING_KEY_BYTES: u64 = 900;
+/// An observation with a short key and value, also with the allocator's share.
+const OBSERVATION_BYTES: u64 = 200;
 const INCOMPLETE: &str =
     "retention has removed the list of firing keys: some may fire again, and some may never resolve";
 
@@ -134,7 +136,8 @@ impl<'a> Execution<'a> {
         let records = failures.into_iter().map(|(input, refusal)| failure_record(uid, now_ms, input, refusal));
         errors.send(records.map(|failure| errors.error_record(&failure)).collect()).await?;
         let key_bytes = self.evaluator.tracker.keys() as u64 * KEY_BYTES + self.progress.firing * FIRING_KEY_BYTES;
-        self.memory.resize(self.evaluator.state.window_bytes() + key_bytes)
+        let waiting_bytes = self.evaluator.waiting() as u64 * OBSERVATION_BYTES;
+        self.memory.resize(self.evaluator.state.window_bytes() + key_bytes + waiting_bytes)
     }
 
     /// Whether the record came before the alert, or before its checkpoint.

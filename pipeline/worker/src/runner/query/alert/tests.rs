@@ -1,14 +1,19 @@
-//! The tracker against a model that steps through every millisecond, and across restarts.
+//! The tracker against a model that steps through every millisecond, and across restarts. The evaluator needs DuckDB.
 
 use std::collections::BTreeMap;
 
-use braid_pipeline::AlertProgress;
 use braid_pipeline::alert::{Cause, Latest, Moment, Transition};
+use braid_pipeline::{Alert, AlertProgress, QueryProgress};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::Value;
 
+use super::condition;
+use super::evaluator::{Evaluator, Setup};
 use super::tracker::{Absence, Observation, Rule, Tracker};
+use crate::config::QueryLimits;
+use crate::runner::query::record::Input;
+use crate::runner::query::tests::input;
 
 const END_MS: i64 = 160;
 
@@ -154,4 +159,36 @@ fn keys_beyond_the_limit_are_counted_and_calm_keys_take_no_room() {
     let readings = |time_ms, holds| observations(&Vec::from_iter((0..14).map(|key| (time_ms, key, Some(holds)))));
     assert_eq!((tracker.step(readings(1, true), 0).len(), tracker.keys(), tracker.untracked), (10, 10, 4));
     assert_eq!((tracker.step(readings(2, false), 3).len(), tracker.keys(), tracker.untracked), (10, 0, 4));
+}
+
+/// No key has had a transition up to `clock_ms`.
+async fn start_evaluator(spec: &Alert, clock_ms: i64) -> Evaluator<'_> {
+    let query = condition::query(spec);
+    let setup = Setup::new(spec, &query, &QueryLimits::default(), &[], &QueryProgress::default(), 0).await.unwrap();
+    setup.finish("hot", "u", clock_ms, &Latest::new("u", &AlertProgress::default()))
+}
+
+/// Returns the time of each transition, and whether it fires.
+async fn evaluate(evaluator: &mut Evaluator<'_>, inputs: Vec<Input>, frontier_ms: u64) -> Vec<(i64, bool)> {
+    assert!(evaluator.take(inputs, frontier_ms).await.unwrap().is_empty());
+    evaluator.transitions().iter().map(|transition| (transition.time, transition.is_firing())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_waits_for_earlier_ones_of_other_shards_and_a_restart_loses_none() {
+    let spec = Alert { stream: "s".into(), when: "temp > 30".into(), late_ms: Some(1_000), ..Alert::default() };
+    let hot = input(0, 0, 10_000, "k", r#"{"temp":35}"#);
+    let cool = input(1, 0, 10_005, "k", r#"{"temp":20}"#);
+    let expected = [(10_000, true), (10_005, false)];
+
+    let mut first = start_evaluator(&spec, 0).await;
+    assert!(evaluate(&mut first, vec![cool.clone()], 10_010).await.is_empty());
+    assert!(evaluate(&mut first, vec![hot.clone()], 10_999).await.is_empty());
+    assert_eq!(first.waiting(), 2);
+    let clock_ms = first.tracker.clock_ms();
+    assert_eq!(evaluate(&mut first, Vec::new(), 11_005).await, expected);
+    assert_eq!(first.waiting(), 0);
+
+    let mut successor = start_evaluator(&spec, clock_ms).await;
+    assert_eq!(evaluate(&mut successor, vec![hot, cool], 11_005).await, expected);
 }

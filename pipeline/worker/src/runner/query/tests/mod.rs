@@ -59,7 +59,7 @@ fn state(spec: &Query, inferred: Schema, stored: &QueryProgress) -> State {
     )
 }
 
-fn input(shard: u32, offset: u64, arrival_ms: i64, key: &str, data: &str) -> Input {
+pub(super) fn input(shard: u32, offset: u64, arrival_ms: i64, key: &str, data: &str) -> Input {
     let arrival_ms = arrival_ms as u64;
     let number =
         SequenceNumber { created_s: 1, shard_index: shard, offset: Offset(offset), arrival_s: arrival_ms / 1_000 };
