@@ -1,5 +1,5 @@
 //! Why a query's results may not be what its author means: it orders numbers or times as text, it reads a field that
-//! no record has, a window's column hides a field, or its plan has found a reason. Pure.
+//! no record has or whose inferred type is json, a window's column hides a field, or its plan has found a reason. Pure.
 //!
 //! Invariant: a warning names fields and quotes no value, because those who may not read the stream can see it.
 
@@ -58,6 +58,10 @@ impl Warnings {
 
     /// `read` has the paths that the SQL reads, and `schemas` the given fields and then the inferred ones.
     pub fn list<'a>(&self, read: impl Iterator<Item = &'a Vec<String>>, schemas: [&[Field]; 2]) -> Vec<String> {
+        let [given, inferred] = schemas;
+        let is_inferred_json = |path: &[String]| {
+            type_at(given, &path[..1]).is_none() && matches!(type_at(inferred, path), Some(Type::Scalar(Scalar::Json)))
+        };
         let type_at = |path: &[String]| {
             let has_column = |fields: &&[Field]| type_at(fields, &path[..1]).is_some();
             type_at(schemas.into_iter().find(has_column)?, path)
@@ -69,9 +73,15 @@ impl Warnings {
                 warnings.extend(tally.warning(origin.fields()).map(|(_, text)| one_line(&text, WARNING_BYTES_MAX)));
             }
         }
-        let unseen =
-            read.filter(|path| self.has_records && type_at(path).is_none()).map(|path| unseen(&path.join(".")));
-        warnings.into_iter().chain(unseen).take(WARNINGS_MAX).collect()
+        let mut unseen_warnings = Vec::new();
+        for path in read {
+            if is_inferred_json(path) {
+                warnings.insert(untyped(&path.join(".")));
+            } else if self.has_records && type_at(path).is_none() {
+                unseen_warnings.push(unseen(&path.join(".")));
+            }
+        }
+        warnings.into_iter().chain(unseen_warnings).take(WARNINGS_MAX).collect()
     }
 }
 
@@ -86,6 +96,15 @@ fn hidden(column: &str) -> String {
         "{column} is that of the query's own window, and hides the records' field: for the field, write _time if it is \
          the --time-field, or else _data->>'{column}'"
     )
+}
+
+/// DuckDB casts JSON to the type of the other operand, and keeps a string's quotes when it needs text.
+fn untyped(field: &str) -> String {
+    let warning = format!(
+        "{field:?} is read as json, because its first value was empty or its values had several types, so `> 30` would \
+         round it and LIKE would see its quotes: declare its type with --schema"
+    );
+    one_line(&warning, WARNING_BYTES_MAX)
 }
 
 fn unseen(field: &str) -> String {

@@ -135,6 +135,23 @@ async fn ordering_numbers_or_times_as_text_is_a_warning() {
 }
 
 #[tokio::test]
+async fn reading_a_field_whose_first_value_was_empty_is_a_warning() {
+    let records = [r#"{"m":{"temp":null},"r":[]}"#, r#"{"m":{"temp":30.4},"r":[30.4]}"#];
+    for (sql, field, schema) in [
+        ("SELECT m.temp AS n FROM s WHERE m.temp > 30", "m.temp", "m struct<temp: double>"),
+        ("SELECT x AS n FROM s, unnest(r) AS u(x) WHERE x > 30", "r", "r array<double>"),
+    ] {
+        let output = run(spec(sql, None), &records).await;
+        assert!(output.concat().contains(&format!("{field:?} is read as json")), "{output:?}");
+        assert_eq!(run(Query { schema: schema.into(), ..spec(sql, None) }, &records).await, [r#"{"n":30.4}"#]);
+    }
+    let declared = Query { schema: "m json".into(), ..spec("SELECT m FROM s", None) };
+    for spec in [declared, spec("FROM s", None)] {
+        assert_eq!(run(spec, &records).await.len(), records.len());
+    }
+}
+
+#[tokio::test]
 async fn a_failed_cast_names_its_record() {
     for failing in [0, 3, 4] {
         let mut records = [r#"{"a":"1"}"#; 5];
