@@ -24,7 +24,7 @@ pub use braid_schema::non_finite_to_null;
 pub use braid_schema::sql::identifier;
 pub use braid_schema::text::TextTally;
 pub use error::{Error, Position, SqlError};
-pub use ordering::{Origin, ordered_values};
+pub use ordering::{Origin, compared_values, ordered_values};
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use program::{Program, VERSION};
 pub use quote::{create_reference, create_view, literal, subquery};

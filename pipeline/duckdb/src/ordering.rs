@@ -54,11 +54,22 @@ struct Resolver {
     /// The given tables, and then the visible common table expressions.
     tables: Vec<(String, Vec<Column>)>,
     ordered: Origins,
+    compared_with_numbers: Origins,
     copies: usize,
 }
 
 /// `tables` has the name and the columns of each table of interest.
 pub fn ordered_values(tree: &Value, tables: &[(&str, Vec<String>)]) -> BTreeSet<Origin> {
+    resolve(tree, tables).ordered
+}
+
+/// The [`ordered_values`], and those that the query compares with a number.
+pub fn compared_values(tree: &Value, tables: &[(&str, Vec<String>)]) -> BTreeSet<Origin> {
+    let resolver = resolve(tree, tables);
+    &resolver.ordered | &resolver.compared_with_numbers
+}
+
+fn resolve(tree: &Value, tables: &[(&str, Vec<String>)]) -> Resolver {
     let tables = tables.iter().map(|(table, names)| {
         let table = table.to_ascii_lowercase();
         let columns = names.iter().map(|name| name.to_ascii_lowercase()).map(|name| {
@@ -67,9 +78,14 @@ pub fn ordered_values(tree: &Value, tables: &[(&str, Vec<String>)]) -> BTreeSet<
         });
         (table.clone(), columns.collect())
     });
-    let mut resolver = Resolver { tables: tables.collect(), ordered: Origins::new(), copies: 0 };
+    let mut resolver = Resolver {
+        tables: tables.collect(),
+        ordered: Origins::new(),
+        compared_with_numbers: Origins::new(),
+        copies: 0,
+    };
     resolver.query(tree, &[]);
-    resolver.ordered
+    resolver
 }
 
 impl Resolver {
@@ -259,6 +275,8 @@ impl Resolver {
         let has_number = operands.iter().any(|operand| operand["class"] == "CONSTANT" && string(operand).is_none());
         if is_inequality(kind) && !has_number || operands.iter().any(|operand| string(operand).is_some_and(is_time)) {
             self.ordered.extend(origins);
+        } else if has_number {
+            self.compared_with_numbers.extend(origins);
         }
         Origins::new()
     }

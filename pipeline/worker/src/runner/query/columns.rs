@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use braid_duckdb::ordered_values;
+use braid_duckdb::{compared_values, ordered_values};
 use braid_pipeline::metadata::header_map;
 use braid_schema::widen::{Mode, fit_member, position};
 use braid_schema::{Decoder, Field, Scalar, Schema, Type, check_name};
@@ -151,6 +151,20 @@ impl Columns {
         let hides_metadata = |field: &Field| metadata_names().any(|name| name.eq_ignore_ascii_case(&field.name));
         self.inferred.fields.retain(|field| !is_stale(field) || hides_metadata(field));
         self.watch_ordered();
+    }
+
+    /// An earlier SQL may have passed on a field that this one compares, and JSON compares wrongly. Other json fields keep
+    /// their type, because the SQL may rely on it to take every value.
+    pub fn forget_compared_json(&mut self) {
+        let names = self.definitions().into_iter().map(|(name, _)| name).collect();
+        let compared = compared_values(&self.reads.tree, &[(self.reads.table.as_str(), names)]);
+        let is_compared = |name: &str| {
+            compared.iter().any(|origin| !origin.is_extracted && origin.path[0].eq_ignore_ascii_case(name))
+        };
+        self.forget_types(|field| field.data_type == Type::Scalar(Scalar::Json) && is_compared(&field.name));
+        if let Some(joined) = &mut self.joined {
+            joined.forget_compared_json();
+        }
     }
 
     /// Also refuses a record for a field that the SQL only passes on.

@@ -91,6 +91,9 @@ impl State {
         let due_until_ms = if rules < 2 || spec.end_ms() == 0 { i64::MAX } else { spec.end_ms() as i64 };
         if stored.version == version {
             columns.warnings.inherit(&stored.warnings);
+        } else if stored.pending.is_none() {
+            // A pending step repeats exactly only with the types that it had.
+            columns.forget_compared_json();
         }
         let windows = spec.window.as_ref().map(|window| {
             let watermark = Watermark::new(window, stored.watermark_ms, stored.frontier_ms as i64);

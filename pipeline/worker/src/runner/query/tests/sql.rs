@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use braid_pipeline::Query;
+use braid_pipeline::{PendingStep, Query, QueryProgress};
 use braid_schema::Schema;
 use braid_stream::limits::MIB;
 
 use super::super::engine::Engine;
+use super::super::state::{Closing, State};
 use super::super::windows::Table;
 use super::{START_MS, input, spec, window};
 use crate::config::QueryLimits;
@@ -148,6 +149,27 @@ async fn reading_a_field_whose_first_value_was_empty_is_a_warning() {
     let declared = Query { schema: "m json".into(), ..spec("SELECT m FROM s", None) };
     for spec in [declared, spec("FROM s", None)] {
         assert_eq!(run(spec, &records).await.len(), records.len());
+    }
+}
+
+#[tokio::test]
+async fn an_update_infers_a_json_field_again_if_the_sql_compares_it() {
+    let older = QueryProgress { version: 1, ..QueryProgress::default() };
+    let current = QueryProgress { version: 2, ..QueryProgress::default() };
+    let in_mid_step = QueryProgress { pending: Some(PendingStep { id: 1, closed_ms: None }), ..older.clone() };
+    for (sql, stored, expected) in [
+        ("FROM s WHERE temp > 30", &older, "temp double"),
+        ("FROM s WHERE temp > 30", &current, "temp json"),
+        ("FROM s WHERE temp > 30", &in_mid_step, "temp json"),
+        ("FROM s WHERE temp::DOUBLE > 30", &older, "temp json"),
+        ("FROM s WHERE (temp->>'unit') > 'C'", &older, "temp json"),
+    ] {
+        let spec = spec(sql, None);
+        let engine = Engine::start(&spec, &QueryLimits::default()).await.unwrap();
+        let columns = engine.columns(Schema::parse("temp json").unwrap()).unwrap();
+        let mut state = State::new(&spec, current.version, columns, stored);
+        state.step(vec![input(0, 0, START_MS, "k", r#"{"temp":30.4}"#)], Closing::Frontier(0), 0);
+        assert_eq!(state.columns.inferred().to_string(), expected, "{sql}");
     }
 }
 
