@@ -18,7 +18,7 @@ use braid_env::time::unix_ms;
 use crate::projection::Projection;
 use crate::relation::{self, Relation};
 use crate::scan::{Cursor, Progress, Scan, Source};
-use crate::spool::{Contents, Field};
+use crate::spool::{Attribute, Contents, Field};
 use crate::statement::{explain, start};
 use crate::table::{Report, Table};
 use crate::{Error, Rows, pitfalls, rows};
@@ -290,6 +290,12 @@ impl Followed {
             self.table.contents.merge(segment.contents.clone())?;
         }
         earlier.fields.retain(|name, _| !self.table.contents.fields.get(name).is_some_and(Field::has_values));
+        if self.table.contents.records > 0 {
+            // An expired field must not hide the metadata of the records that have come since.
+            for attribute in Attribute::ALL.into_iter().filter(|attribute| attribute.yields_to_field()) {
+                earlier.fields.retain(|name, _| !name.eq_ignore_ascii_case(attribute.definition().0));
+            }
+        }
         self.table.contents.merge(earlier)
     }
 }
@@ -315,12 +321,12 @@ mod tests {
     const RANGE: Duration = Duration::from_secs(60);
 
     /// The contents of records that have one field each.
-    fn contents(values: &[&str]) -> Contents {
+    fn contents(name: &str, values: &[&str]) -> Contents {
         let mut contents = Contents::default();
         for value in values {
             contents.records += 1;
-            let field: &mut Field = contents.fields.entry("temp".to_owned()).or_default();
-            field.key = Some(".temp".to_owned());
+            let field: &mut Field = contents.fields.entry(name.to_owned()).or_default();
+            field.key = Some(format!(".{name}"));
             if let Some(kind) = field.shape.observe(value, &mut FieldBudget::default()).unwrap() {
                 field.kinds[kind as usize].records += 1;
             }
@@ -328,12 +334,17 @@ mod tests {
         contents
     }
 
-    /// Takes these values as a refresh does, and returns their column's type.
-    fn refresh(stream: &mut Followed, now_ms: u64, values: &[&str]) -> String {
+    /// Takes these records as a refresh does.
+    fn take(stream: &mut Followed, now_ms: u64, records: Contents) {
         let now = from_unix_ms(now_ms);
         stream.expire(now - RANGE).unwrap();
-        stream.open_segment(now, RANGE).append(&[], contents(values), now_ms).unwrap();
+        stream.open_segment(now, RANGE).append(&[], records, now_ms).unwrap();
         stream.infer_types().unwrap();
+    }
+
+    /// Takes these values of one field, and returns their column's type.
+    fn refresh(stream: &mut Followed, now_ms: u64, values: &[&str]) -> String {
+        take(stream, now_ms, contents("temp", values));
         stream.table.typed_columns().remove(0).2
     }
 
@@ -359,6 +370,19 @@ mod tests {
         assert_eq!(refresh(&mut stream, 120_000, &["null"]), "BIGINT");
         assert_eq!(refresh(&mut stream, 170_000, &["null"]), "BIGINT");
         assert!(stream.table.report().warnings.is_empty());
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn an_expired_field_hides_the_metadata_only_until_other_records_come() {
+        let directory = std::env::temp_dir().join(format!("braid-live-metadata-{}", std::process::id()));
+        let mut stream = Followed::new("sensors", directory.clone()).unwrap();
+        take(&mut stream, 100_000, contents("_producer_time", &["1"]));
+        take(&mut stream, 120_000, Contents::default());
+        take(&mut stream, 170_000, Contents::default());
+        assert!(stream.table.contents.fields.contains_key("_producer_time"));
+        take(&mut stream, 171_000, contents("temp", &["9"]));
+        assert!(!stream.table.contents.fields.contains_key("_producer_time"));
         fs::remove_dir_all(directory).unwrap();
     }
 }
