@@ -50,6 +50,20 @@ def test_a_planned_switch_under_load_loses_nothing_and_reverses_without_a_copy(f
     assert "mirror" in second.refused("put", "orders", "--key", "k", "x")
 
 
+def test_a_pattern_switches_a_direct_put_stream_and_back_but_no_error_or_lease_stream(first, second):
+    first.start_worker()
+    lake = (first.directory / "lake").as_uri()
+    first.run("delivery", "create", "lake", "--stream", "clicks", "--direct-put", "--to", lake)
+    first.run("put", "clicks", "0")
+    for site, source, name, number in ((second, first, "dr", "1"), (first, second, "back", "2")):
+        site.run("mirror", "create", name, "--from", source.endpoints[0], "--stream", "*")
+        site.run("mirror", "promote", name)
+        assert [stream["name"] for stream in site.status(name)["streams"]] == ["clicks"]
+        assert "mirror" in source.refused("put", "clicks", "x")
+        site.run("put", "clicks", number)
+    assert sorted(stored(first.stream("clicks"))) == [0, 1, 2]
+
+
 @pytest.mark.parametrize("flags", [(), ("--force",)])
 def test_an_idempotent_producers_retry_at_the_other_site_is_stored_once(second, orders, mirror, flags):
     write_numbered(orders, range(1_000))

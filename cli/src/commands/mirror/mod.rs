@@ -89,7 +89,7 @@ pub struct Flags {
     /// The source's nodes, separated by commas: HOST, HOST:PORT or `https://HOST:PORT`. The worker connects to these alone
     #[arg(long, value_name = "ENDPOINTS")]
     from: Option<String>,
-    /// Add a stream, or all that match a pattern such as 'shop-*'; repeat it for several
+    /// Add a stream, or all that match a pattern such as 'shop-*', except resources' own error streams; repeat it for several
     #[arg(long, value_name = "STREAM")]
     stream: Vec<String>,
     /// Stop copying a stream or a pattern. The copies stay
