@@ -64,6 +64,13 @@ def test_a_pattern_switches_a_direct_put_stream_and_back_but_no_error_or_lease_s
     assert sorted(stored(first.stream("clicks"))) == [0, 1, 2]
 
 
+@pytest.mark.parametrize(("flags", "way_back"), [((), "without a copy"), (("--prefix", "eu."), "copies them afresh")])
+def test_a_switch_promises_a_way_back_without_a_copy_only_without_a_prefix(first, second, orders, flags, way_back):
+    second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders", *flags)
+    done = second.attempt("mirror", "promote", "dr")
+    assert done.returncode == 0 and way_back in done.stderr, done
+
+
 @pytest.mark.parametrize("flags", [(), ("--force",)])
 def test_an_idempotent_producers_retry_at_the_other_site_is_stored_once(second, orders, mirror, flags):
     write_numbered(orders, range(1_000))

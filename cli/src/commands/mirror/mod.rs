@@ -37,7 +37,7 @@ pub enum Command {
     Create {
         #[command(flatten)]
         change: Change,
-        /// Put this before the name of each copy
+        /// Put this before the name of each copy. The copies keep it after a promotion, also on the way back
         #[arg(long, value_name = "TEXT")]
         prefix: Option<String>,
         #[command(flatten)]

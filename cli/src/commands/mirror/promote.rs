@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Let the mirror's streams take writes
 ///
 /// Without --force, the source becomes read-only, the last records are copied, and the same shards continue here. Nothing
-/// is lost, and the source can then mirror this site without a copy.
+/// is lost, and the source can then mirror this site without a copy, unless the mirror has a prefix.
 ///
 /// With --force, the source is not needed. Its records that were not copied are lost here. The mirrored shards close,
 /// and new ones continue them. Stop all writers to the source first: it is not fenced. Repeat the command to see again
@@ -106,9 +106,14 @@ pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<()
     let streams = counted(check_writable(admin, &status, true).await?, "stream");
     let line = format!("Promoted mirror {name}: {streams} now taking writes here, with no record lost.");
     print_result(admin.format, &line, json!({ "name": name, "promoted": true, "forced": false }))?;
+    let way_back = if status.spec.prefix.is_empty() {
+        "a mirror there continues without a copy"
+    } else {
+        "the prefix stays, so a mirror there copies them afresh under their new names"
+    };
     note(
         admin.format,
-        "Point producers and consumers here. These streams are read-only at the source; a mirror there continues without a copy.",
+        &format!("Point producers and consumers here. These streams are read-only at the source; {way_back}."),
     );
     Ok(())
 }
