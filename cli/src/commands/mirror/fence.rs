@@ -2,7 +2,7 @@
 //!
 //! Invariant: the export is reported only after the file was read back, and has every record after the other site's ends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::ops::Range;
@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use braid_admin::text::counted;
 use braid_client::{Client, Offset, SequenceNumber, ShardId};
 use braid_mirror::{EXPIRY_MARGIN_MS, Side, Site, fence};
-use braid_stream::mirror::calls::{Description, MirroredSlice, TRANSFER_BYTES_MAX};
+use braid_stream::catalog::StreamShard;
+use braid_stream::mirror::calls::{Description, MirroredSlice, ShardEnd, TRANSFER_BYTES_MAX};
 use braid_stream::slice::EncodedRecords;
 use serde_json::json;
 
@@ -48,12 +49,24 @@ pub struct Args {
     remote: RemoteFlags,
 }
 
+type Shards = BTreeMap<u32, StreamShard>;
+type Ends = BTreeMap<u32, ShardEnd>;
+
 /// Consecutive records of one shard that the other site lacks.
 struct Span {
     shard: u32,
     offsets: Range<Offset>,
-    /// Whether they precede the other site's oldest record. Otherwise they follow the last one that it has copied.
-    is_older: bool,
+    kind: SpanKind,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum SpanKind {
+    /// The records precede the oldest one of the other site's shard.
+    Older,
+    /// The other site never had them.
+    Tail,
+    /// The other site may have forgotten their shard, so nothing shows how far it had copied.
+    Unknown,
 }
 
 pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Failure> {
@@ -89,7 +102,7 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
         counted(records, "record")
     );
     print_result(format, &line, json!({ "stream": stream, "fenced": true, "exported": records, "shards": shards }))?;
-    let older = count(written.iter().filter(|span| span.is_older));
+    let older = count(written.iter().filter(|span| span.kind != SpanKind::Tail));
     if older > 0 {
         let older = counted(older, "record");
         let message =
@@ -123,13 +136,14 @@ async fn promoted_site(args: &Args, from: &str, here: &Site, export: &Path) -> R
 
 /// A copy takes its source's creation time, unless its own clock was behind that. Then a mirrored shard must show the relation.
 fn is_copy(other: &Description, own: &Description) -> bool {
-    let has_mirrored_shard = own.shards.range(..other.first_own_shard).any(|(index, _)| is_common(*index, own, other));
+    let has_mirrored_shard =
+        own.shards.range(..other.first_own_shard).any(|(index, _)| is_common(*index, &own.shards, &other.shards));
     let is_related = other.created_ms == own.created_ms || (other.created_ms < own.created_ms && has_mirrored_shard);
     is_related && other.identity != own.identity
 }
 
-fn is_common(shard: u32, own: &Description, other: &Description) -> bool {
-    let pair = own.shards.get(&shard).zip(other.shards.get(&shard));
+fn is_common(shard: u32, own: &Shards, other: &Shards) -> bool {
+    let pair = own.get(&shard).zip(other.get(&shard));
     pair.is_some_and(|(own, other)| (own.created_s, own.range) == (other.created_s, other.range))
 }
 
@@ -138,19 +152,40 @@ async fn find_missing(here: &Site, own: &Description, there: &Site) -> Result<Ve
     let other = there.active().await.map_err(failure)?;
     let own_ends = here.ends(own).await.map_err(failure)?;
     let other_ends = there.ends(&other).await.map_err(failure)?;
+    Ok(compare(&own.shards, &own_ends, &other.shards, &other_ends))
+}
+
+fn compare(own: &Shards, own_ends: &Ends, other: &Shards, other_ends: &Ends) -> Vec<Span> {
+    let never_mirrored = never_mirrored(own, other);
     let mut missing = Vec::new();
-    for &shard in own.shards.keys() {
+    for &shard in own.keys() {
         let end = own_ends[&shard];
         let mut tail = end.trimmed..end.next;
-        if is_common(shard, own, &other) {
+        let mut kind = SpanKind::Tail;
+        if is_common(shard, own, other) {
             let copy = other_ends[&shard];
-            missing.push(Span { shard, offsets: end.trimmed..copy.trimmed.min(end.next), is_older: true });
+            missing.push(Span { shard, offsets: end.trimmed..copy.trimmed.min(end.next), kind: SpanKind::Older });
             tail.start = tail.start.max(copy.next);
+        } else if !never_mirrored.contains(&shard) {
+            kind = SpanKind::Unknown;
         }
-        missing.push(Span { shard, offsets: tail, is_older: false });
+        missing.push(Span { shard, offsets: tail, kind });
     }
     missing.retain(|span| !span.offsets.is_empty());
-    Ok(missing)
+    missing
+}
+
+/// The shards that the other site certainly never had. It forgets parents first, so it never had a missing child of a shard that it has.
+fn never_mirrored(own: &Shards, other: &Shards) -> BTreeSet<u32> {
+    let mut found: BTreeSet<u32> = BTreeSet::new();
+    for (&index, shard) in own {
+        let mut parents = shard.parents.iter().flatten();
+        let is_later = parents.any(|parent| other.contains_key(parent) || found.contains(parent));
+        if is_later && !is_common(index, own, other) {
+            found.insert(index);
+        }
+    }
+    found
 }
 
 /// Returns what the file has.
@@ -183,14 +218,14 @@ async fn read_on(
     let from = *next;
     let gone = || Failure::failed(format!("the records of {} from offset {from} on are gone", ShardId(span.shard)));
     let read = here.slices(vec![(span.shard, from)], TRANSFER_BYTES_MAX).await.map_err(failure)?.pop();
-    let read = read.filter(|read| read.first == from || span.is_older).ok_or_else(gone)?;
+    let read = read.filter(|read| read.first == from || span.kind == SpanKind::Older).ok_or_else(gone)?;
     *next = read.slices.last().map_or(read.first, MirroredSlice::end);
     if *next <= from {
         return Err(gone());
     }
     let kept_since_ms = (read.time_ms + EXPIRY_MARGIN_MS).saturating_sub(stream.settings.retention_ms);
     let mut slices = read.slices;
-    if span.is_older {
+    if span.kind == SpanKind::Older {
         slices.retain(|slice| slice.first < span.offsets.end && slice.arrival_ms >= kept_since_ms);
     }
     Ok(slices)
@@ -198,7 +233,7 @@ async fn read_on(
 
 fn note_written(written: &mut Vec<Span>, span: Span) {
     if let Some(last) = written.last_mut()
-        && (last.shard, last.is_older, last.offsets.end) == (span.shard, span.is_older, span.offsets.start)
+        && (last.shard, last.kind, last.offsets.end) == (span.shard, span.kind, span.offsets.start)
     {
         last.offsets.end = span.offsets.end;
     } else {
@@ -243,4 +278,52 @@ fn verify(path: &Path, written: &[Span]) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use braid_stream::{GroupId, HashRange, ShardState};
+
+    use super::*;
+
+    /// Each shard is its index, its parent and the offsets that it still has.
+    fn site(shards: &[(u32, Option<u32>, Range<u64>)]) -> (Shards, Ends) {
+        let mut described = Shards::new();
+        let mut ends = Ends::new();
+        for (index, parent, kept) in shards {
+            let shard = StreamShard {
+                range: HashRange::FULL,
+                group: GroupId(1),
+                created_s: 0,
+                parents: [*parent, None],
+                state: ShardState::Open,
+            };
+            let end = ShardEnd {
+                trimmed: Offset(kept.start),
+                next: Offset(kept.end),
+                last_time_ms: 0,
+                bytes: 0,
+                closed_ms: None,
+            };
+            described.insert(*index, shard);
+            ends.insert(*index, end);
+        }
+        (described, ends)
+    }
+
+    /// The numbers of older, tail and unknown records.
+    fn counts(spans: &[Span]) -> [u64; 3] {
+        [SpanKind::Older, SpanKind::Tail, SpanKind::Unknown]
+            .map(|kind| count(spans.iter().filter(|span| span.kind == kind)))
+    }
+
+    #[test]
+    fn a_shard_that_the_other_site_may_have_forgotten_is_no_tail() {
+        let (own, own_ends) = site(&[(0, None, 0..15), (1, Some(0), 0..100), (2, Some(1), 0..200)]);
+        let (other, other_ends) = site(&[(0, None, 3..10), (9, Some(0), 0..1)]);
+        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends)), [3, 305, 0]);
+
+        let (other, other_ends) = site(&[(9, Some(0), 0..1)]);
+        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends)), [0, 0, 315]);
+    }
 }
