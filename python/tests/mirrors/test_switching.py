@@ -167,6 +167,15 @@ def test_the_former_source_saves_its_tail_and_mirrors_afresh(tmp_path, first, se
     assert_once_and_in_order(stored(orders), [*range(1_000), *range(5_000, 5_100), *range(6_000, 6_100)])
 
 
+def test_an_export_warns_of_a_tail_that_has_expired(tmp_path, first, second, orders, diverged):
+    second.run("mirror", "promote", "dr", "--force")
+    orders.update(retention=timedelta(hours=1))
+    first.restart_hours_later()
+    wait_for("the source is trimmed", lambda: count(orders) == 0)
+    done = first.attempt("mirror", "fence", "orders", "--from", second.endpoints[0], "--export", tmp_path / "tail")
+    assert done.returncode == 0 and "that expired here, and that the other site never had" in done.stderr, done
+
+
 def test_a_switch_waits_for_a_group_that_needs_records_which_only_the_source_has_kept(tmp_path, first, second):
     orders, mirror = first.create("orders", 1, retention=timedelta(hours=1)), second.stream("orders")
     second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")

@@ -25,7 +25,8 @@ use crate::output::{Format, note, print_result, print_warning, waiting};
 /// Make a stream read-only, and save the records that the promoted site lacks
 ///
 /// Run it at the former source after a forced promotion of its mirror. Each line of the file is one record, as `braid get
-/// --output json` prints it; parents come before their children. Nothing is deleted.
+/// --output json` prints it; parents come before their children. Nothing is deleted, but retention goes on: export
+/// before the records expire.
 ///
 /// Don't run it before a planned switch: `braid mirror promote` fences the source by itself, and would need --force.
 ///
@@ -69,6 +70,15 @@ enum SpanKind {
     Unknown,
 }
 
+/// The records that the other site lacks.
+#[derive(Default)]
+struct Missing {
+    /// This site still has these. They are in the order of shards and offsets.
+    kept: Vec<Span>,
+    /// Retention has removed these here.
+    expired: Vec<Span>,
+}
+
 pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Failure> {
     let stream = &args.stream;
     let here = Site::new(client, stream);
@@ -89,11 +99,11 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
         |failure: Failure| failure.prefixed(&format!("stream {stream} is read-only, but not exported: "));
     let export = async {
         let missing = find_missing(&here, &fenced, &there).await?;
-        let written = write_file(&here.bound_to(&fenced), &fenced, &missing, path).await?;
+        let written = write_file(&here.bound_to(&fenced), &fenced, &missing.kept, path).await?;
         verify(path, &written)?;
-        Ok(written)
+        Ok((written, missing.expired))
     };
-    let written: Vec<Span> = waiting("exporting".into(), export).await.map_err(still_fenced)?;
+    let (written, expired): (Vec<Span>, Vec<Span>) = waiting("exporting".into(), export).await.map_err(still_fenced)?;
     let records = count(&written);
     let shards = BTreeSet::from_iter(written.iter().map(|span| span.shard)).len();
     let line = format!(
@@ -109,11 +119,25 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
             format!("the file has {older} from before the other site's oldest, which it may have had and removed");
         print_warning(&message, format);
     }
+    warn_of_expired(&expired, format);
     note(
         format,
         &format!("To mirror the other site afresh: `braid stream delete {stream}`, and then `braid mirror create`."),
     );
     Ok(())
+}
+
+fn warn_of_expired(expired: &[Span], format: Format) {
+    for (kind, verdict) in [(SpanKind::Tail, "never had"), (SpanKind::Unknown, "may never have had")] {
+        let records = count(expired.iter().filter(|span| span.kind == kind));
+        if records > 0 {
+            let records = counted(records, "record");
+            print_warning(
+                &format!("the file lacks {records} that expired here, and that the other site {verdict}"),
+                format,
+            );
+        }
+    }
 }
 
 /// Checks the arguments of an export, so that a mistake in them fences nothing.
@@ -147,31 +171,33 @@ fn is_common(shard: u32, own: &Shards, other: &Shards) -> bool {
     pair.is_some_and(|(own, other)| (own.created_s, own.range) == (other.created_s, other.range))
 }
 
-/// In the order of shards and offsets.
-async fn find_missing(here: &Site, own: &Description, there: &Site) -> Result<Vec<Span>, Failure> {
+async fn find_missing(here: &Site, own: &Description, there: &Site) -> Result<Missing, Failure> {
     let other = there.active().await.map_err(failure)?;
     let own_ends = here.ends(own).await.map_err(failure)?;
     let other_ends = there.ends(&other).await.map_err(failure)?;
     Ok(compare(&own.shards, &own_ends, &other.shards, &other_ends))
 }
 
-fn compare(own: &Shards, own_ends: &Ends, other: &Shards, other_ends: &Ends) -> Vec<Span> {
+fn compare(own: &Shards, own_ends: &Ends, other: &Shards, other_ends: &Ends) -> Missing {
     let never_mirrored = never_mirrored(own, other);
-    let mut missing = Vec::new();
+    let mut missing = Missing::default();
     for &shard in own.keys() {
         let end = own_ends[&shard];
-        let mut tail = end.trimmed..end.next;
+        let mut copied_until = Offset::ZERO;
         let mut kind = SpanKind::Tail;
         if is_common(shard, own, other) {
             let copy = other_ends[&shard];
-            missing.push(Span { shard, offsets: end.trimmed..copy.trimmed.min(end.next), kind: SpanKind::Older });
-            tail.start = tail.start.max(copy.next);
+            missing.kept.push(Span { shard, offsets: end.trimmed..copy.trimmed.min(end.next), kind: SpanKind::Older });
+            copied_until = copy.next;
         } else if !never_mirrored.contains(&shard) {
             kind = SpanKind::Unknown;
         }
-        missing.push(Span { shard, offsets: tail, kind });
+        if copied_until < end.trimmed {
+            missing.expired.push(Span { shard, offsets: copied_until..end.trimmed, kind });
+        }
+        missing.kept.push(Span { shard, offsets: copied_until.max(end.trimmed)..end.next, kind });
     }
-    missing.retain(|span| !span.offsets.is_empty());
+    missing.kept.retain(|span| !span.offsets.is_empty());
     missing
 }
 
@@ -321,9 +347,24 @@ mod tests {
     fn a_shard_that_the_other_site_may_have_forgotten_is_no_tail() {
         let (own, own_ends) = site(&[(0, None, 0..15), (1, Some(0), 0..100), (2, Some(1), 0..200)]);
         let (other, other_ends) = site(&[(0, None, 3..10), (9, Some(0), 0..1)]);
-        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends)), [3, 305, 0]);
+        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends).kept), [3, 305, 0]);
 
         let (other, other_ends) = site(&[(9, Some(0), 0..1)]);
-        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends)), [0, 0, 315]);
+        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends).kept), [0, 0, 315]);
+    }
+
+    #[test]
+    fn expired_records_are_missing_unless_the_other_site_has_copied_them() {
+        let (own, own_ends) = site(&[(0, None, 15..15), (1, Some(0), 40..100)]);
+        let (other, other_ends) = site(&[(0, None, 10..10), (9, Some(0), 0..1)]);
+        let missing = compare(&own, &own_ends, &other, &other_ends);
+        assert_eq!(counts(&missing.expired), [0, 45, 0]);
+        assert_eq!(counts(&missing.kept), [0, 60, 0]);
+
+        let (other, other_ends) = site(&[(9, Some(0), 0..1)]);
+        assert_eq!(counts(&compare(&own, &own_ends, &other, &other_ends).expired), [0, 0, 55]);
+
+        let (other, other_ends) = site(&[(0, None, 15..15), (1, Some(0), 40..50)]);
+        assert!(compare(&own, &own_ends, &other, &other_ends).expired.is_empty());
     }
 }
