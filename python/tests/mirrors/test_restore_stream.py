@@ -136,6 +136,16 @@ def test_an_extended_retention_stops_at_the_ceiling_with_a_warning(tmp_path, fir
     assert len(first.run("get", "restored", "--lines").split()) == 10
 
 
+@pytest.mark.parametrize(("retention", "is_short"), [("1h", True), ("7d", False)])
+def test_a_retention_that_may_drop_records_gets_a_warning(tmp_path, first, orders, retention, is_short):
+    write(orders, range(10))
+    first.run("backup", "create", tmp_path / "backup")
+    restore = ("backup", "restore-stream", tmp_path / "backup", "orders", "--as", "restored")
+    done = first.attempt(*restore, "--retention", retention)
+    assert done.returncode == 0 and "10 records copied" in done.stdout, done
+    assert ("have expired" in done.stderr) == is_short
+
+
 def test_a_restore_beyond_the_quota_says_what_it_needs_and_leaves_nothing(tmp_path, first):
     orders = first.stream("orders")
     orders.create(2)  # with raised limits, a shard would count as several

@@ -55,7 +55,7 @@ pub struct Args {
     /// The backup's name [default: the newest one]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
-    /// Its retention. Older records are not restored [default: the old one, extended by the backup's age, up to the ceiling]
+    /// Its retention. Older records expire at once [default: the old one, extended by the backup's age, up to the ceiling]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     retention: Option<Duration>,
     /// The old cluster's cluster_key, if the stream is encrypted
@@ -77,8 +77,8 @@ struct Plan {
 
 struct Copied {
     records: u64,
-    /// Set if the stream got the plan's fallback.
-    capped_retention: Option<Duration>,
+    /// Set if the stream got less than the extended retention: `--retention`, or the plan's fallback.
+    short_retention: Option<Duration>,
 }
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -121,9 +121,9 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let left = |failure: Failure| {
         failure.hint(format!("If a part of stream {new_name} was left, delete it before you try again."))
     };
-    let Copied { records, capped_retention } = copied.map_err(left)?;
-    if let Some(retention) = capped_retention {
-        warn_of_capped_retention(retention, format);
+    let Copied { records, short_retention } = copied.map_err(left)?;
+    if let Some(retention) = short_retention {
+        warn_of_short_retention(&args, retention, format);
     }
     if plan.was_encrypted {
         let undo = format!("braid stream update {new_name} --encrypt off");
@@ -132,7 +132,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
             format,
         );
     }
-    let line = format!("Restored stream {new_name} from {}: {}.", backup.name(), counted(records, "record"));
+    let line = format!("Restored stream {new_name} from {}: {} copied.", backup.name(), counted(records, "record"));
     print_result(format, &line, json!({ "stream": new_name, "backup": backup.name(), "records": records }))?;
     removed
 }
@@ -193,13 +193,20 @@ fn fallback_retention(args: &Args, catalog: &Catalog, taken_ms: u64) -> Option<D
     (args.retention.is_none() && keeps_records).then_some(Duration::from_millis(ceiling_ms))
 }
 
-fn warn_of_capped_retention(retention: Duration, format: Format) {
+fn warn_of_short_retention(args: &Args, retention: Duration, format: Format) {
     let since = utc(wall_ms().saturating_sub(retention.as_millis() as u64));
-    let warning = format!(
-        "the cluster allows no retention that keeps all of the backup's records, so the stream has {}: records from before \
-         {since} have expired. To get them, raise retention_ceiling_hours and restore the stream again",
-        duration_text(retention)
-    );
+    let retention = duration_text(retention);
+    let warning = if args.retention.is_some() {
+        format!(
+            "with --retention {retention}, any copied records from before {since} have expired. To get them, restore the \
+             stream again with a longer retention"
+        )
+    } else {
+        format!(
+            "the cluster allows no retention that keeps all of the backup's records, so the stream has {retention}: records from \
+             before {since} have expired. To get them, raise retention_ceiling_hours and restore the stream again"
+        )
+    };
     print_warning(&warning, format);
 }
 
@@ -246,7 +253,8 @@ async fn copy(scratch: &Scratch, args: &Args, plan: Plan, client: &Client, new_n
         }
         return Err(explain(problem));
     }
-    Ok(Copied { records: copy.status().records, capped_retention })
+    let short_retention = args.retention.filter(|retention| *retention < extended_retention).or(capped_retention);
+    Ok(Copied { records: copy.status().records, short_retention })
 }
 
 async fn set_retention(scratch: &Scratch, stream: &str, retention: Duration) -> Result<(), Failure> {
