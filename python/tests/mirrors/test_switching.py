@@ -115,6 +115,22 @@ def test_a_forced_promotion_says_how_far_each_shard_is_and_uses_new_numbers(seco
     assert_once_and_in_order(stored(mirror), [*range(1_000), *range(5_000, 6_000)])
 
 
+def test_a_forced_promotion_of_named_streams_can_be_repeated(first, orders):
+    other = first.create("other")
+    first.create("never-fenced")
+    for name in ("orders", "other"):
+        first.run("mirror", "fence", name)
+    promote = ("mirror", "promote", "--force", "--stream", "orders")
+    shards = first.json(*promote)["shards"]
+    own_shards = open_shards(orders)
+
+    assert "never-fenced takes writes already" in first.refused(*promote, "--stream", "never-fenced")
+    repeated = first.json(*promote, "--stream", "other")["shards"]
+    assert [shard for shard in repeated if shard["stream"] == "orders"] == shards
+    assert open_shards(orders) == own_shards
+    write(other, range(10))
+
+
 def test_a_reader_that_was_ahead_is_told_and_continues(second, orders, mirror, diverged):
     with orders.reader() as reader:
         take(reader, 1_500)

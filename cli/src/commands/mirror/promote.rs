@@ -68,7 +68,10 @@ struct ClosedShard {
 pub async fn run(admin: &Admin, Args { name, force, stream }: Args) -> Result<(), Failure> {
     let Some(name) = name else {
         for name in &stream {
-            if Site::new(&admin.client, name).describe().await.map_err(failure)?.mirror.is_none() {
+            let found = Site::new(&admin.client, name).describe().await.map_err(failure)?;
+            // An earlier run of this command may have promoted it, and ended before the others.
+            let was_forced = found.first_own_shard > 0;
+            if found.mirror.is_none() && !was_forced {
                 return Err(Failure::new(Exit::Refused, format!("stream {name} takes writes already")));
             }
         }
