@@ -162,3 +162,26 @@ def test_a_restored_dump_is_matched_by_names(cli, stream, twins, warehouse):
     new("UPDATE wallets SET owner = 'Bo'")
     expect(lambda: warehouse.rows("wallets"), ["(1,Bo)"])
     assert "hush" not in json.dumps(events(stream, 1))
+
+
+def test_a_named_table_waits_after_a_move_if_a_new_column_has_the_excluded_name(cli, stream, twins, warehouse):
+    """`orders` has a column of the same name that was never excluded."""
+    old, new = twins
+    old(f"""CREATE TABLE orders (id int PRIMARY KEY, code text); {USERS}
+        CREATE TABLE wallets (LIKE users INCLUDING ALL); INSERT INTO wallets TABLE users""")
+    tables = ["--table=orders", "--table=users", "--table=wallets"]
+    copy_database(cli, old, stream, warehouse, *tables, "--exclude-column=users.pin", "--exclude-column=wallets.pin")
+    wait_for("it has the table", lambda: column_types(warehouse, "wallets"))
+    for table in ("users", "wallets"):
+        old(f"ALTER TABLE {table} RENAME pin TO code; ALTER TABLE {table} ADD pin text")
+    # When the source finds this table, it has also seen the new names.
+    old("CREATE TABLE visits (id int PRIMARY KEY); INSERT INTO visits VALUES (1)")
+    expect_equal(old, warehouse, "visits")
+    move_by_dump(cli, old, new)
+    new("INSERT INTO orders VALUES (1, 'open'); UPDATE wallets SET age = 31")
+    expect_equal(new, warehouse, "orders")
+    for table in ("users", "wallets"):
+        expect_waiting(cli, "source", "shop", f"--exclude-column public.{table}.code")
+    cli("source", "update", "shop", "--exclude-column=users.code", "--exclude-column=wallets.code")
+    expect(lambda: warehouse.rows("wallets"), ["(1,31)"])
+    assert "hush" not in json.dumps(events(stream, 1))

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a column that was excluded stays so, under any name, until a user takes exclusions back. In doubt, its table waits.
 
-use braid_pipeline::{ColumnName, Source, TrackedTable};
+use braid_pipeline::{ColumnName, Source, TableName, TrackedTable};
 
-use super::catalog::Table;
+use super::catalog::{Attribute, Table};
 use super::shape::hash_lines;
 
 /// In the spec's order, in which new ones come last.
@@ -46,13 +46,16 @@ impl Exclusions {
 
     /// The names that excluded columns have had, beside those in the spec: the `stored` ones, and new ones among the `current`.
     /// A backup of a table may appear long after its drop, so they last until a user takes all exclusions back.
-    pub fn aliases(&self, stored: &[String], current: Vec<ColumnName>) -> Vec<ColumnName> {
+    /// One alias of a name serves all tables but the `named` ones, which are checked only against their own.
+    pub fn aliases(&self, stored: &[String], current: Vec<ColumnName>, named: &[TableName]) -> Vec<ColumnName> {
         let mut aliases: Vec<ColumnName> = Vec::new();
         if self.0.is_empty() {
             return aliases;
         }
         for name in stored.iter().flat_map(|text| ColumnName::parse(text)).chain(current) {
-            if self.0.iter().chain(&aliases).all(|known| known.column != name.column) {
+            let needs_own = named.contains(&name.table);
+            let covers = |known: &ColumnName| if needs_own { *known == name } else { known.column == name.column };
+            if !self.0.iter().chain(&aliases).any(covers) {
                 aliases.push(name);
             }
         }
@@ -61,8 +64,7 @@ impl Exclusions {
 
     /// A new table may have another one's rows, as a detached partition or a backup does.
     pub fn check_namesakes(&self, tracked: &TrackedTable, table: &Table, aliases: &[ColumnName]) -> Result<(), String> {
-        let included = table.attributes.iter().filter(|attribute| !tracked.excluded.contains(&attribute.number));
-        for attribute in included {
+        for attribute in included(tracked, table) {
             if let Some(excluded) = self.0.iter().chain(aliases).find(|excluded| excluded.column == attribute.name) {
                 let namesake = ColumnName { table: table.name(), column: attribute.name.clone() };
                 return Err(format!(
@@ -74,6 +76,23 @@ impl Exclusions {
         }
         Ok(())
     }
+}
+
+/// A table that replaces its namesake, as after a move to another server, has only names to tell which columns were excluded.
+pub fn check_own_aliases(tracked: &TrackedTable, table: &Table, aliases: &[ColumnName]) -> Result<(), String> {
+    let name = table.name();
+    for alias in aliases.iter().filter(|alias| alias.table == name) {
+        if included(tracked, table).any(|attribute| attribute.name == alias.column) {
+            return Err(format!(
+                "{alias} was excluded before its table was replaced: update the source with --exclude-column {alias}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn included<'t>(tracked: &TrackedTable, table: &'t Table) -> impl Iterator<Item = &'t Attribute> {
+    table.attributes.iter().filter(move |attribute| !tracked.excluded.contains(&attribute.number))
 }
 
 fn hash(names: &[&str]) -> u32 {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use braid_pipeline::{ColumnName, Selection, Source, SourceTable, TableName, TrackedTable, limits};
 
 use super::catalog::{Server, Table};
-use super::exclusions::Exclusions;
+use super::exclusions::{Exclusions, check_own_aliases};
 use crate::sinks::postgres::hash;
 
 /// The `oid` of an entry that is to get the table which has its name now.
@@ -51,14 +51,16 @@ pub struct Problem {
 
 impl Planner<'_> {
     pub fn plan(&self) -> Plan {
-        let excluded_aliases = self.aliases().iter().map(ToString::to_string).collect();
+        let named = Vec::from_iter(self.selection.names());
+        let aliases = self.exclusions.aliases(self.excluded_aliases, self.excluded_columns(), &named);
+        let excluded_aliases = aliases.iter().map(ToString::to_string).collect();
         let mut plan = Plan { excluded_aliases, ..Plan::default() };
         for name in self.names() {
             let name_hash = hash(&name.to_string());
             let known = self.known.iter().find(|entry| entry.name == name_hash);
             let table = self.catalog.iter().find(|table| table.is_named(&name));
             let entry = if self.spec.tracking.is_some() {
-                self.track(&name, known, table, &mut plan).or_else(|| self.waiting_entry(&name, known, table))
+                self.track(&name, known, table, &aliases, &mut plan).or_else(|| self.waiting_entry(&name, known, table))
             } else {
                 self.keep(&name, known, table, &mut plan)
             };
@@ -106,6 +108,7 @@ impl Planner<'_> {
         name: &TableName,
         known: Option<&SourceTable>,
         table: Option<&Table>,
+        aliases: &[ColumnName],
         plan: &mut Plan,
     ) -> Option<SourceTable> {
         if table.is_none() && known.is_some_and(|known| known.tracked.is_some()) {
@@ -123,8 +126,8 @@ impl Planner<'_> {
         let former = self.former(known, table);
         let tracked = entry.tracked.get_or_insert_with(|| new_tracked(name, former));
         let was_read = tracked.shape.is_some();
-        let is_unexpected = former.is_none() && !self.is_first && self.selection.names().all(|named| named != *name);
-        match table.map(|table| self.exclude(tracked, table, is_unexpected)) {
+        let is_new = former.is_none() && !self.is_first;
+        match table.map(|table| self.exclude(tracked, table, aliases, is_new)) {
             Some(Err(problem)) => {
                 plan.report(name, Some(problem));
                 return None;
@@ -166,17 +169,22 @@ impl Planner<'_> {
         Some(SourceTable { oid: table.oid, membership_oid: table.membership_oid, ..entry })
     }
 
-    /// Returns whether the spec has changed the table's exclusions. `is_unexpected`: it is new, and only a pattern matches it.
-    fn exclude(&self, tracked: &mut TrackedTable, table: &Table, is_unexpected: bool) -> Result<bool, String> {
+    /// Returns whether the spec has changed the table's exclusions. `is_new`: it has appeared later, or replaces another.
+    fn exclude(
+        &self,
+        tracked: &mut TrackedTable,
+        table: &Table,
+        aliases: &[ColumnName],
+        is_new: bool,
+    ) -> Result<bool, String> {
         let has_changed = self.exclusions.apply(tracked, table)?;
-        if is_unexpected {
-            self.exclusions.check_namesakes(tracked, table, &self.aliases())?;
+        if is_new {
+            check_own_aliases(tracked, table, aliases)?;
+            if !self.selection.names().any(|named| table.is_named(&named)) {
+                self.exclusions.check_namesakes(tracked, table, aliases)?;
+            }
         }
         Ok(has_changed)
-    }
-
-    fn aliases(&self) -> Vec<ColumnName> {
-        self.exclusions.aliases(self.excluded_aliases, self.excluded_columns())
     }
 
     /// The excluded columns of the known tables, under today's names.
