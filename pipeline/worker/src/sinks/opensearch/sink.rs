@@ -28,7 +28,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// For all shards of a worker together. More would only fill the server's queues.
 const REQUESTS_MAX: usize = 4;
 /// Longer than the minute after which the server itself reports an unavailable shard.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Before sending again the items that a busy server refused. That costs it far less than the whole batch.
 const RETRY_DELAYS_MS: [u64; 3] = [50, 200, 800];
 
@@ -46,7 +46,8 @@ pub(super) struct OpenSearchSink {
 #[async_trait]
 impl Sink for OpenSearchSink {
     async fn check(&self) -> Result<(), Stall> {
-        let (status, body) = self.call(self.worker.egress.http.get(format!("{}/", self.config.url))).await?;
+        let request = self.worker.egress.http.get(format!("{}/", self.config.url));
+        let (status, body) = self.call(request, RESPONSE_TIMEOUT).await?;
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
         match status {
             StatusCode::OK if response["version"].is_object() => Ok(()),
@@ -128,7 +129,8 @@ impl OpenSearchSink {
         let (config, documents, url) = (self.config.clone(), rows.to_vec(), &self.config.url);
         let body = self.worker.compute(move || bulk::request_body(&config, &documents)).await;
         let request = self.worker.egress.http.post(format!("{url}{}", bulk::PATH));
-        let (status, body) = self.call(request.header(CONTENT_TYPE, "application/x-ndjson").body(body)).await?;
+        let request = request.header(CONTENT_TYPE, "application/x-ndjson").body(body);
+        let (status, body) = self.call(request, RESPONSE_TIMEOUT).await?;
         match status {
             StatusCode::OK => match serde_json::from_slice::<bulk::Response>(&body) {
                 Ok(response) if response.items.len() == rows.len() && !self.config.key.is_empty() => {
@@ -144,13 +146,13 @@ impl OpenSearchSink {
         }
     }
 
-    pub async fn call(&self, mut request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Stall> {
+    pub async fn call(&self, mut request: RequestBuilder, timeout: Duration) -> Result<(StatusCode, Vec<u8>), Stall> {
         let url = &self.config.url;
         if let Some((user, password)) = &self.config.credentials {
             request = request.basic_auth(user, Some(password));
         }
         let failed = |error: reqwest::Error| Stall::caused_by(format!("no response from {url}"), &error.without_url());
-        let response = request.timeout(RESPONSE_TIMEOUT).send().await.map_err(failed)?;
+        let response = request.timeout(timeout).send().await.map_err(failed)?;
         let status = response.status();
         let body = read_body(response, RESPONSE_BYTES_MAX).await.map_err(failed)?;
         Ok((status, body.ok_or_else(|| Stall(format!("{url} responded with over {RESPONSE_BYTES_MAX} bytes")))?))

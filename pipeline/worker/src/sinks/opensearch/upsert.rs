@@ -5,6 +5,7 @@
 //! always sees the other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use braid_schema::json::{self, Kind};
 use http::header::CONTENT_TYPE;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::bulk::{self, Outcome};
 use super::config::Config;
-use super::sink::OpenSearchSink;
+use super::sink::{OpenSearchSink, RESPONSE_TIMEOUT};
 use crate::batch::Row;
 use crate::change::{Change, Operation};
 use crate::sinks::Prepared;
@@ -22,6 +23,8 @@ use crate::stall::Stall;
 const ID_BYTES_MAX: usize = 512;
 /// The id of the tombstone that covers all documents. No key has a control character.
 const TRUNCATION: &str = "\u{1}";
+/// A truncation reads the whole index in one request. A retry is no quicker, because it reads the newer documents again.
+const TRUNCATION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// `braid_version` is a stored format: the document's version, and then `VERSION NAME` for each field that is older, because an
 /// update has left it unchanged. A change that comes late still sets such a field.
@@ -112,7 +115,7 @@ impl OpenSearchSink {
             "ctx.op = params.version.compareTo(ctx._source.braid_version?.get(0) ?: '') > 0 ? 'delete' : 'noop'";
         let request = json!({ "script": { "source": source, "params": { "version": version } } });
         let path = format!("/{index}/_update_by_query?ignore_unavailable=true&conflicts=proceed");
-        let response = self.post(&path, request.to_string()).await?;
+        let response = self.post_with_timeout(&path, request.to_string(), TRUNCATION_TIMEOUT).await?;
         let is_done =
             refreshed["_shards"]["failed"] == 0 && response["failures"] == json!([]) && response["timed_out"] == false;
         if is_done {
@@ -138,8 +141,12 @@ impl OpenSearchSink {
     }
 
     async fn post(&self, path: &str, body: String) -> Result<Value, Stall> {
+        self.post_with_timeout(path, body, RESPONSE_TIMEOUT).await
+    }
+
+    async fn post_with_timeout(&self, path: &str, body: String, timeout: Duration) -> Result<Value, Stall> {
         let request = self.worker.egress.http.request(Method::POST, format!("{}{path}", self.config.url));
-        match self.call(request.header(CONTENT_TYPE, "application/json").body(body)).await? {
+        match self.call(request.header(CONTENT_TYPE, "application/json").body(body), timeout).await? {
             (StatusCode::OK, body) => Ok(serde_json::from_slice(&body).unwrap_or_default()),
             (status, body) => Err(self.request_failed(status, &body)),
         }

@@ -189,6 +189,24 @@ async fn a_retry_after_a_broken_connection_has_the_same_ids() {
 }
 
 #[tokio::test]
+async fn a_truncation_may_take_an_hour() {
+    let respond = |request: &Request<Bytes>| {
+        if request.uri().path().ends_with("/_update_by_query") { None } else { Some(items(&[(201, "")])) }
+    };
+    let endpoint = Endpoint::start(respond).await;
+    let sink = open(&testing::context(testing::config()), &spec(endpoint.port, "logs"), &["id".to_owned()]).unwrap();
+    let truncation = testing::batch(0, [r#"{"op":"t","source":{"schema":"public","table":"logs"}}"#]);
+    let started = tokio::time::Instant::now();
+    let (prepared, ()) = tokio::join!(sink.prepare(&truncation), async {
+        // The tombstone, the refresh and the scan.
+        endpoint.wait_for_requests(3).await;
+        tokio::time::pause();
+    });
+    assert!(prepared.is_err_and(|stall| stall.0.contains("no response")));
+    assert!(started.elapsed().as_secs() >= 60 * 60);
+}
+
+#[tokio::test]
 async fn requests_are_bounded_and_halved_after_413() {
     let fits = |request: &Request<Bytes>| !documents(request).contains(&r#"{"id":5001}"#);
     let respond = move |request: &_| if fits(request) { accept(request) } else { Some(json_response(413, "")) };
