@@ -103,6 +103,35 @@ def test_an_upsert_passes_over_a_table_that_is_no_longer_read(cli, stream, shop,
     assert warehouse.rows("orders") == shop.rows("orders")
 
 
+def test_an_upsert_of_another_name_waits_at_a_second_table(cli, stream, shop, warehouse, workers):
+    shop(f"{ORDERS} CREATE TABLE carts (id int PRIMARY KEY); INSERT INTO carts VALUES (1)")
+    copy(cli, stream, warehouse, "sales", "--upsert=id", "--create-table=id int, note string")
+    capture(cli, shop, stream, "--table=orders")
+    expect_processed(cli, "sales", 2)
+    cli("delivery", "pause", "sales")
+    cli("source", "update", "shop", "--table=carts")
+    events(stream, 3)
+    cli("source", "update", "shop", "--remove-table=carts")
+    workers.stop()
+    workers.add()
+    cli("delivery", "resume", "sales")
+    expect_waiting(cli, "delivery", "sales", "the changes of carts may not be meant for this delivery")
+    cli("delivery", "update", "sales", "--source-table=orders")
+    expect_processed(cli, "sales", 3)
+    assert warehouse.rows("sales") == shop.rows("orders")
+
+
+@pytest.mark.parametrize("name", ["orders", "sales"])
+def test_an_upsert_waits_when_its_source_changes_to_another_table(cli, stream, shop, warehouse, name):
+    shop(f"{ORDERS} CREATE TABLE carts (id int PRIMARY KEY); INSERT INTO carts VALUES (1)")
+    copy(cli, stream, warehouse, name, "--upsert=id", "--create-table=id int, note string")
+    capture(cli, shop, stream, "--table=orders")
+    expect_processed(cli, name, 2)
+    cli("source", "update", "shop", "--remove-table=orders", "--table=carts")
+    expect_waiting(cli, "delivery", name, "no source reads public.orders any more")
+    assert warehouse.rows(name) == shop.rows("orders")
+
+
 def test_truncating_a_table_that_was_swapped_out_empties_no_copy(cli, stream, shop, warehouse):
     shop(f"{ORDERS} CREATE TABLE marks (id int PRIMARY KEY)")
     capture(cli, shop, stream, "--table=orders", "--table=marks")

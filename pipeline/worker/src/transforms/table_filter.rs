@@ -1,4 +1,7 @@
 //! Keeps the change events of one table, so that the deletes and truncations of another never reach its copy.
+//!
+//! Invariant: it neither filters nor changes its table on a guess. The delivery waits for `--source-table` instead. An inferred
+//! table is not stored, so a restart infers it again.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -7,15 +10,19 @@ use braid_pipeline::change::ANNOUNCEMENT;
 use braid_pipeline::{Delivery, Destination, Selection, TableName};
 
 use super::{STEP, Transformed};
-use crate::change::Envelope;
+use crate::change::{Envelope, Origin};
 use crate::context::{Context, Worker};
 use crate::stall::Stall;
+
+const ADVICE: &str = "update the delivery with --source-table";
 
 pub struct TableFilter {
     worker: Arc<Worker>,
     stream_arn: String,
-    /// From the spec. Or else the destination's namesake, once a source has had one.
-    chosen: OnceLock<TableName>,
+    /// From the spec.
+    chosen: Option<TableName>,
+    /// Without a chosen one: the destination's namesake or the only table, once a source has had one.
+    inferred: OnceLock<TableName>,
     /// The destination's table or index.
     target: String,
     is_upsert: bool,
@@ -26,6 +33,8 @@ pub struct TableFilter {
 enum Choice {
     Only(TableName),
     All,
+    /// The sources' only table, which is not the destination's namesake. Another one in the stream may be meant instead.
+    Sole(TableName),
     /// No source writes the stream, so nothing says which tables it has. This is the destination's name.
     Unknown(String),
 }
@@ -43,7 +52,8 @@ impl TableFilter {
         Some(TableFilter {
             worker: context.worker.clone(),
             stream_arn: context.source_arn.clone(),
-            chosen: chosen.map_or_else(OnceLock::new, OnceLock::from),
+            chosen,
+            inferred: OnceLock::new(),
             target,
             is_upsert: spec.upsert.is_some(),
             has_program: !spec.jq.is_empty() || spec.transform.is_some(),
@@ -61,29 +71,45 @@ impl TableFilter {
     }
 
     fn choose(&self) -> Result<Choice, Stall> {
-        if let Some(name) = self.chosen.get() {
+        if let Some(name) = &self.chosen {
             return Ok(Choice::Only(name.clone()));
         }
         let sources = Vec::from_iter(self.worker.peers.sources(&self.stream_arn).into_iter().map(|(_, tables)| tables));
-        let names = BTreeSet::from_iter(sources.iter().flat_map(Selection::names));
-        let mut namesakes = BTreeSet::new();
-        for source in &sources {
-            let matched = source.patterns().iter().filter_map(|pattern| pattern.qualify(&self.target));
-            namesakes.extend(matched.filter(|name| source.has(name)));
+        let inferred = self.inferred.get().or_else(|| self.infer(&sources));
+        match inferred {
+            Some(name) if !sources.is_empty() && !sources.iter().any(|source| source.has(name)) => {
+                Err(Stall(format!("no source reads {name} any more: {ADVICE}")))
+            }
+            Some(name) if name.table == self.target => Ok(Choice::Only(name.clone())),
+            Some(name) => Ok(Choice::Sole(name.clone())),
+            None if self.has_program => Ok(Choice::All),
+            None if sources.is_empty() => Ok(Choice::Unknown(self.target.clone())),
+            None => Err(Stall(format!("the stream has the changes of several tables: {ADVICE}"))),
         }
-        if sources.is_empty() {
-            Ok(if self.has_program { Choice::All } else { Choice::Unknown(self.target.clone()) })
-        } else if let [namesake] = Vec::from_iter(&namesakes)[..] {
-            Ok(Choice::Only(self.chosen.get_or_init(|| namesake.clone()).clone()))
-        } else if self.has_program {
-            Ok(Choice::All)
-        } else if let [name] = Vec::from_iter(&names)[..]
-            && !sources.iter().any(Selection::has_wildcard)
-        {
-            // The stream may still have the events of tables that the source has read before.
-            Ok(Choice::Only(name.clone()))
-        } else {
-            Err(Stall("the stream has the changes of several tables: update the delivery with --source-table".into()))
+    }
+
+    /// Remembers the table that it finds.
+    fn infer(&self, sources: &[Selection]) -> Option<&TableName> {
+        let mut candidates: BTreeSet<TableName> = BTreeSet::new();
+        for source in sources {
+            let matched = source.patterns().iter().filter_map(|pattern| pattern.qualify(&self.target));
+            candidates.extend(matched.filter(|name| source.has(name)));
+        }
+        if candidates.is_empty() && !self.has_program && !sources.iter().any(Selection::has_wildcard) {
+            candidates.extend(sources.iter().flat_map(Selection::names));
+        }
+        let name = candidates.pop_first()?;
+        if candidates.is_empty() { Some(self.inferred.get_or_init(|| name)) } else { None }
+    }
+}
+
+impl Choice {
+    /// Whether only the user can say if the delivery takes this event's table.
+    fn is_unsure_of(&self, source: &Origin<'_>) -> bool {
+        match self {
+            Choice::Only(_) | Choice::All => false,
+            Choice::Sole(name) => !source.is_of(name),
+            Choice::Unknown(target) => source.table.0 != **target,
         }
     }
 }
@@ -98,11 +124,11 @@ fn filter(mut transformed: Transformed, choice: &Choice, is_upsert: bool) -> Res
             _ if is_upsert && op == ANNOUNCEMENT && source.number.is_some() => transformed.filtered += 1,
             Choice::Only(name) if !source.is_of(name) => transformed.filtered += 1,
             // The delivery waits and rejects nothing, because a new source's events can arrive before the heartbeat that names it.
-            Choice::Unknown(target) if source.number.is_some() && source.table.0 != **target => {
-                let advice = "the stream has no source that names its tables: update the delivery with --source-table";
-                return Err(Stall(advice.into()));
+            _ if source.number.is_some() && choice.is_unsure_of(&source) => {
+                let table: &str = &source.table.0;
+                return Err(Stall(format!("the changes of {table} may not be meant for this delivery: {ADVICE}")));
             }
-            Choice::Unknown(target) if op == "t" && source.table.0 != **target => {
+            _ if op == "t" && choice.is_unsure_of(&source) => {
                 let message =
                     "the truncation may be of another table: update the delivery with --source-table, and replay";
                 transformed.rejected.push(row.reject(STEP, "Upsert.UnknownTable", message));
