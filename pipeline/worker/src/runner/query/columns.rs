@@ -145,12 +145,14 @@ impl Columns {
         self.watch_ordered();
     }
 
-    /// Lets the next values decide these fields' types. This breaks the invariant, so only an update may do it.
-    pub fn forget_types(&mut self, is_stale: impl Fn(&Field) -> bool) {
-        // Without such a field, a successor would take its name for the metadata.
-        let hides_metadata = |field: &Field| metadata_names().any(|name| name.eq_ignore_ascii_case(&field.name));
-        self.inferred.fields.retain(|field| !is_stale(field) || hides_metadata(field));
-        self.watch_ordered();
+    /// An update may change whether a key is one of the identifiers. Any type that this can't explain stays, because the
+    /// next record may be a faulty one.
+    pub fn forget_stale_key(&mut self, path: &[String]) {
+        if self.identifiers.iter().any(|identifier| identifier.as_slice() == path) {
+            self.forget_type(path, &[Scalar::Bigint, Scalar::Double, Scalar::Boolean]);
+        } else {
+            self.forget_type(path, &[Scalar::String]);
+        }
     }
 
     /// An earlier SQL may have passed on a field that this one compares, and JSON compares wrongly. Other json fields keep
@@ -158,10 +160,9 @@ impl Columns {
     pub fn forget_compared_json(&mut self) {
         let names = self.definitions().into_iter().map(|(name, _)| name).collect();
         let compared = compared_values(&self.reads.tree, &[(self.reads.table.as_str(), names)]);
-        let is_compared = |name: &str| {
-            compared.iter().any(|origin| !origin.is_extracted && origin.path[0].eq_ignore_ascii_case(name))
-        };
-        self.forget_types(|field| field.data_type == Type::Scalar(Scalar::Json) && is_compared(&field.name));
+        for origin in compared.iter().filter(|origin| !origin.is_extracted) {
+            self.forget_type(&origin.path[..1], &[Scalar::Json]);
+        }
         if let Some(joined) = &mut self.joined {
             joined.forget_compared_json();
         }
@@ -293,6 +294,15 @@ impl Columns {
         self.given.position(name).or(self.inferred.position(name)).is_some()
     }
 
+    /// Lets the next value decide a type that is one of `stale`. This breaks the invariant, so only an update may do it.
+    fn forget_type(&mut self, path: &[String], stale: &[Scalar]) {
+        // Without such a field, a successor would take its name for the metadata.
+        let hides_metadata = metadata_names().any(|name| name.eq_ignore_ascii_case(&path[0]));
+        if !hides_metadata && remove_scalar(&mut self.inferred.fields, path, stale) {
+            self.watch_ordered();
+        }
+    }
+
     fn watch_ordered(&mut self) {
         let names = self.definitions().into_iter().map(|(name, _)| name).collect();
         self.warnings.watch(ordered_values(&self.reads.tree, &[(self.reads.table.as_str(), names)]));
@@ -343,6 +353,22 @@ fn pad(fields: &mut Vec<Field>, path: &[String], unknown: &Type) {
     if let Type::Struct(members) = data_type {
         pad(members, rest, unknown);
     }
+}
+
+/// Removes the field at `path` if it has one of these types, and any struct that this leaves empty. Returns whether it did.
+fn remove_scalar(fields: &mut Vec<Field>, path: &[String], scalars: &[Scalar]) -> bool {
+    let Some((name, rest)) = path.split_first() else { return false };
+    let Some(index) = position(fields, name) else { return false };
+    let is_removed = match &mut fields[index].data_type {
+        Type::Scalar(scalar) => rest.is_empty() && scalars.contains(scalar),
+        Type::Struct(members) => remove_scalar(members, rest, scalars),
+        Type::Array(_) | Type::Map(_) => false,
+    };
+    let has_members = matches!(&fields[index].data_type, Type::Struct(members) if !members.is_empty());
+    if is_removed && !has_members {
+        fields.remove(index);
+    }
+    is_removed
 }
 
 fn time(time_ms: i64) -> Value {

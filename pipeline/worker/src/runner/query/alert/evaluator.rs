@@ -56,11 +56,12 @@ impl<'a> Setup<'a> {
         let blank = QueryProgress { version: stored.version, warnings: stored.warnings.clone(), ..Default::default() };
         let mut columns = engine.all_columns(inferred)?;
         let paths = Vec::from_iter(spec.by.iter().map(|field| Vec::from_iter(field.split('.').map(str::to_owned))));
+        columns.identifiers = paths.iter().filter(|path| !spec.computes_with(&path[0])).cloned().collect();
         if stored.version != version {
-            // An update may change whether a key's numbers count as text.
-            columns.forget_types(|field| paths.iter().any(|path| path[0].eq_ignore_ascii_case(&field.name)));
+            for path in &paths {
+                columns.forget_stale_key(path);
+            }
         }
-        columns.identifiers = paths.into_iter().filter(|path| !spec.computes_with(&path[0])).collect();
         if condition::reads_no_field(spec) {
             // `take` replaces each record's data with JSON, whatever format the stream declares.
             columns.decoder = None;

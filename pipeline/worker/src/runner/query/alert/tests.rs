@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use braid_pipeline::alert::{Cause, Latest, Moment, Transition};
 use braid_pipeline::{Alert, AlertProgress, QueryProgress};
+use braid_schema::Schema;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::Value;
@@ -191,4 +192,24 @@ async fn a_record_waits_for_earlier_ones_of_other_shards_and_a_restart_loses_non
 
     let mut successor = start_evaluator(&spec, clock_ms).await;
     assert_eq!(evaluate(&mut successor, vec![hot, cool], 11_005).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_forgets_only_a_type_that_it_may_have_made_stale() {
+    let older = QueryProgress { version: 1, ..QueryProgress::default() };
+    for (by, when, before, after) in [
+        ("m.id", "m.temp > 30", "m struct<id: bigint, temp: bigint>", "m struct<id: bigint, temp: bigint>"),
+        ("m.id", "m.temp > 30", "m struct<id: string, temp: bigint>", "m struct<temp: bigint>"),
+        ("m.id", "temp > 30", "m struct<id: string, fw: bigint>", "m struct<id: string, fw: bigint>"),
+        ("m.id", "temp > 30", "m struct<id: bigint>, temp bigint", "temp bigint"),
+        ("id", "temp > 30 AND id <> 99", "id bigint, temp bigint", "id bigint, temp bigint"),
+        ("id", "temp > 30 AND id <> 99", "id string, temp bigint", "temp bigint"),
+    ] {
+        let spec = Alert { stream: "s".into(), by: vec![by.into()], when: when.into(), ..Alert::default() };
+        let query = condition::query(&spec);
+        let inferred = [Schema::parse(before).unwrap()];
+        let setup = Setup::new(&spec, &query, &QueryLimits::default(), &inferred, &older, 2).await.unwrap();
+        let evaluator = setup.finish("hot", "u", 0, &Latest::new("u", &AlertProgress::default()));
+        assert_eq!(evaluator.state.columns.inferred().fields, Schema::parse(after).unwrap().fields, "{when}: {before}");
+    }
 }
