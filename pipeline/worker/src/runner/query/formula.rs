@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::statement::{Functions, descendants, texts};
+use super::time_fields::TimeFields;
 use super::tree::{Sources, is_among, qualifier};
 
 /// These return their first argument, as another record has it.
@@ -42,6 +43,8 @@ pub struct Formula {
     pub reads_fields: bool,
     /// It names a time field, which may hold a number of any unit, or a date.
     pub names_time_field: bool,
+    /// It reads one stream's time field from the other stream, so it proves nothing about that record's time.
+    pub names_foreign_field: bool,
     /// It has a `lag` without a default.
     pub has_bare_lag: bool,
     expanded_aliases: usize,
@@ -50,6 +53,7 @@ pub struct Formula {
 pub struct Formulas<'a> {
     /// The paths that mean a record's time, in lowercase.
     time_paths: Vec<Vec<String>>,
+    foreign_columns: Vec<&'a Value>,
     /// The names of the tables whose rows are records.
     tables: BTreeSet<String>,
     /// The expressions that have an alias, in the order of the text.
@@ -58,16 +62,15 @@ pub struct Formulas<'a> {
 }
 
 impl<'a> Formulas<'a> {
-    /// `time_fields` has each stream's time field, or an empty string if the stream uses arrival time.
-    pub fn new(tree: &'a Value, sources: &Sources, time_fields: &[String], functions: &'a Functions) -> Formulas<'a> {
-        let fields = time_fields.iter().map(|field| if field.is_empty() { "_arrival" } else { field.as_str() });
-        let paths = fields.chain(["_time", "rowtime"]).map(|name| name.split('.').map(str::to_ascii_lowercase));
+    pub fn new(tree: &'a Value, sources: &Sources, fields: &TimeFields<'a>, functions: &'a Functions) -> Formulas<'a> {
+        let mut time_paths = fields.paths();
+        time_paths.extend(["_time", "rowtime"].map(|name| vec![name.to_owned()]));
         let nodes = descendants(tree);
         let tables = nodes.iter().flat_map(|node| sources.tables(&node["from_table"])).filter_map(qualifier).collect();
         let mut aliased = nodes;
         aliased.retain(|node| node["class"].is_string() && !texts(&node["alias"]).is_empty());
         aliased.sort_by_key(|node| location(node));
-        Formulas { time_paths: paths.map(Vec::from_iter).collect(), tables, aliased, functions }
+        Formulas { time_paths, foreign_columns: fields.foreign_columns(), tables, aliased, functions }
     }
 
     pub fn formula(&self, expression: &'a Value) -> Formula {
@@ -131,6 +134,7 @@ impl<'a> Formulas<'a> {
         let path = texts(&node["column_names"]);
         if let Some(table) = self.time_table(&path) {
             formula.names_time_field |= !path.last().is_some_and(|name| TIME_COLUMNS.contains(&name.as_str()));
+            formula.names_foreign_field |= is_among(node, &self.foreign_columns);
             return formula.time_of(if record.is_empty() { &table } else { record });
         }
         let (table, name) = match path.as_slice() {

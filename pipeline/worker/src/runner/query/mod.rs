@@ -42,6 +42,7 @@ mod statement;
 mod store;
 #[cfg(test)]
 mod tests;
+mod time_fields;
 mod tree;
 mod warnings;
 mod watermark;

@@ -16,6 +16,7 @@ use super::formula::{Formula, Formulas};
 use super::lookback::EMIT_COLUMN;
 use super::measure::{Probe, Threshold};
 use super::statement::{Functions, Refused, descendants, texts};
+use super::time_fields::TimeFields;
 use super::tree::{Sources, definitions, filters, is_among, items, joined, own_nodes, qualifier, selects};
 
 /// In one `SELECT`. DuckDB runs a dozen statements for each.
@@ -38,6 +39,7 @@ struct Comparison<'a> {
 struct Check<'a> {
     session: &'a mut Session,
     formulas: Formulas<'a>,
+    time_fields: TimeFields<'a>,
     sources: Sources,
     lookback_ms: u64,
     warnings: BTreeSet<String>,
@@ -52,10 +54,11 @@ pub async fn check(
     functions: &Functions,
 ) -> Result<BTreeSet<String>, Refused> {
     let lookback_ms = spec.window.as_ref().map_or(0, |window| window.size_ms);
-    let time_fields = Vec::from_iter(spec.inputs().into_iter().map(|input| input.time_field));
+    let fields = Vec::from_iter(spec.inputs().into_iter().map(|input| input.time_field));
+    let time_fields = TimeFields::new(tree, streams, &fields);
     let sources = Sources::new(&descendants(tree), streams);
     let formulas = Formulas::new(tree, &sources, &time_fields, functions);
-    let mut check = Check { session, formulas, sources, lookback_ms, warnings: BTreeSet::new() };
+    let mut check = Check { session, formulas, time_fields, sources, lookback_ms, warnings: BTreeSet::new() };
     let mut reaches = Vec::new();
     for select in selects(tree) {
         let framed_ms = check.frames_ms(select).await? + check.delay_ms(select).await?;
@@ -159,7 +162,9 @@ impl<'a> Check<'a> {
 
     /// The longest distance between two records that the `SELECT` joins, or can tell from a longer one.
     async fn distance_ms(&mut self, select: &'a Value) -> Result<u64, Refused> {
-        let mut bounds = self.equal_times(select);
+        // A bound on a foreign time field closes no join. It still spares the SQL a refusal, which would stop a stored query.
+        let mut bounds = self.equal_times(select, |_, _| true);
+        let mut proven = self.equal_times(select, |side, path| !self.time_fields.is_foreign(side, path));
         let mut distances = Vec::new();
         for Comparison { node, formula, is_filter } in self.comparisons(select)? {
             for later in 0..2 {
@@ -178,18 +183,22 @@ impl<'a> Check<'a> {
                 let pair = (formula.records[1 - later].clone(), formula.records[later].clone());
                 if is_filter && !holds_beyond {
                     tighten(&mut bounds, pair.clone(), distance_ms);
+                    if !formula.names_foreign_field {
+                        tighten(&mut proven, pair.clone(), distance_ms);
+                    }
                 }
                 distances.push((node, pair, distance_ms));
             }
         }
         close_transitively(&mut bounds);
+        close_transitively(&mut proven);
         let mut longest_ms = 0;
         for (node, pair, distance_ms) in distances {
             let distance_ms = bounds.get(&pair).map_or(distance_ms, |bound_ms| distance_ms.min(*bound_ms));
             longest_ms = longest_ms.max(self.fit(node, "a comparison of times spans", distance_ms)?);
         }
         for pair in self.pairs(&select["from_table"]) {
-            match bounds.get(&pair) {
+            match proven.get(&pair) {
                 Some(bound_ms) => longest_ms = longest_ms.max(*bound_ms),
                 None => self.warn_of_open_join(),
             }
@@ -226,12 +235,13 @@ impl<'a> Check<'a> {
         pairs
     }
 
-    /// The bounds of joins with `USING (_time)`.
-    fn equal_times(&self, select: &Value) -> Bounds {
+    /// The bounds of joins with `USING (_time)`. A column must pass `counts` on both sides of its join.
+    fn equal_times(&self, select: &Value, counts: impl Fn(&Value, &[String]) -> bool) -> Bounds {
         let mut bounds = Bounds::new();
         for join in joined(&select["from_table"]) {
             let columns = texts(&join["using_columns"]);
-            let is_by_time = columns.chunks(1).any(|path| self.formulas.time_table(path).is_some());
+            let mut times = columns.chunks(1).filter(|path| self.formulas.time_table(path).is_some());
+            let is_by_time = times.any(|path| counts(&join["left"], path) && counts(&join["right"], path));
             if is_by_time && join["ref_type"] != "ASOF" {
                 bounds.extend(self.pairs(join).into_iter().map(|pair| (pair, 0)));
             }

@@ -122,6 +122,35 @@ async fn a_reach_that_depends_on_the_records_is_a_warning() {
 }
 
 #[tokio::test]
+async fn only_each_streams_own_time_field_bounds_a_join() {
+    let open = Some("joins records at any distance");
+    let within = |length: &str| format!("p.paid BETWEEN o.t AND o.t + INTERVAL {length}");
+    for (from, warning) in [
+        ("s o JOIN pay p USING (id, t)".to_owned(), open),
+        ("s o JOIN pay p ON o.t = p.t".to_owned(), open),
+        ("s o JOIN (SELECT _time, t AS u FROM pay) p ON o.t = p.u".to_owned(), open),
+        (format!("s o JOIN pay p ON {}", within("5 MINUTES")), None),
+        (format!("s o JOIN pay p USING (id, t) WHERE {}", within("5 MINUTES")), None),
+        (format!("s o JOIN pay p USING (id, t) WHERE {}", within("1 HOUR")), Some("add up to 1h")),
+        ("s o JOIN pay p USING (_time)".to_owned(), None),
+        ("s o JOIN (SELECT _time, paid AS u FROM pay) p ON o.t = p.u".to_owned(), None),
+        ("(SELECT id, _time, t AS paid FROM s) o JOIN pay p USING (paid)".to_owned(), None),
+    ] {
+        let sql = format!("SELECT o.id FROM {from}");
+        let payments = JoinedStream {
+            stream: "pay".into(),
+            schema: "id int, t timestamp, paid timestamp".into(),
+            time_field: "paid".into(),
+            ..JoinedStream::default()
+        };
+        let query = Query { schema: "id int, t timestamp".into(), joined: Some(payments), ..lookback(5, &sql) };
+        let warnings = run(&query, &[]).await.expect(&sql);
+        assert_eq!(warnings.len(), usize::from(warning.is_some()), "{sql}: {warnings:?}");
+        assert!(warning.is_none_or(|warning| warnings[0].contains(warning)), "{sql}: {warnings:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_row_number_only_filters() {
     let numbered = "(SELECT *, row_number() OVER (PARTITION BY k ORDER BY _time) AS n FROM s)";
     for (sql, is_allowed) in [
