@@ -105,6 +105,23 @@ def test_a_client_finds_its_zone_after_the_nodes_are_upgraded(cluster, monkeypat
         wait_for("the client is back a minute later", calls_its_zone)
 
 
+def test_a_client_without_an_endpoint_in_its_zone_stays_where_it_is(cluster, monkeypatch):
+    with cluster.client(zone="elsewhere") as client:
+        transport = client._inner._transport
+
+        def knows_all_zones():
+            client.streams()
+            return all(map(transport._is_avoided, cluster.endpoints))
+
+        wait_for("a response from each endpoint", knows_all_zones)
+        transport._failed(cluster.endpoints[transport._current], braid.UnavailableError("cut off", retryable=True))
+        current = transport._current
+        monkeypatch.setattr(braid._transport, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 3600))
+        for _ in cluster.endpoints:
+            client.streams()
+            assert transport._current == current
+
+
 def test_the_command_that_reads_fields_gets_the_clients_zone(cluster, stream, monkeypatch, tmp_path):
     (tmp_path / "braid").write_text('#!/bin/sh\necho "in zone $BRAID_CLIENT_ZONE" >&2\nexit 1\n')
     (tmp_path / "braid").chmod(0o755)

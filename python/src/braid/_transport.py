@@ -42,8 +42,8 @@ _CONNECT_TIMEOUT = 3.0
 _ZONE_HEADER = "braid-zone"
 # How long to stay outside the client's zone after an endpoint there has failed.
 _AVOID_TIME = 10.0
-# How long to believe that an endpoint is in another zone. Nodes before 0.3.0 name no zone, and may be upgraded.
-_OTHER_ZONE_TIME = 60.0
+# How long to avoid an endpoint that names no zone. It runs a release before 0.3.0, and may be upgraded.
+_UNKNOWN_ZONE_TIME = 60.0
 # A watch has an event at least every 5 s.
 _SILENCE_MAX = 12.0
 # A node serves 1,024 calls of a connection at a time. Reads must leave room for the others.
@@ -131,8 +131,11 @@ class Transport:
             call = method(request, timeout=deadline - time.monotonic(), metadata=self._metadata)
             result = await call
             if self.settings.zone:
-                is_in_zone = (await call.initial_metadata()).get(_ZONE_HEADER) == self.settings.zone
-                self._avoided_until[address] = 0.0 if is_in_zone else time.monotonic() + _OTHER_ZONE_TIME
+                zone = (await call.initial_metadata()).get(_ZONE_HEADER)
+                if zone is None:
+                    self._avoided_until[address] = time.monotonic() + _UNKNOWN_ZONE_TIME
+                else:
+                    self._avoided_until[address] = 0.0 if zone == self.settings.zone else math.inf
             return result
         except grpc.aio.AioRpcError as error:
             raise self._failed(address, call_error(error, address, is_write=effect is not Effect.NONE)) from None
@@ -227,7 +230,7 @@ class Transport:
         """Moves on to the next endpoint if another node may do better."""
         log.debug("a call to %s failed: %s", address, error)
         if error.retryable and error.reason != "THROTTLED" and self.settings.addresses[self._current] == address:
-            self._avoided_until[address] = time.monotonic() + _AVOID_TIME
+            self._avoided_until[address] = max(self._avoided_until.get(address, 0.0), time.monotonic() + _AVOID_TIME)
             self._current = (self._current + 1) % len(self.settings.addresses)
         return error
 
