@@ -78,9 +78,12 @@ def backoff(attempt: int, retry_after: float) -> float:
 
 
 class Transport:
-    """The connections to one cluster. They belong to the event loop of the first call."""
+    """The connections to one cluster. They belong to the event loop of the first call.
 
-    def __init__(self, settings: Settings) -> None:
+    `zone_address` is an endpoint that is known to be in the client's zone. Calls begin there.
+    """
+
+    def __init__(self, settings: Settings, zone_address: str | None = None) -> None:
         self.settings = settings
         self.handles: set[Handle] = set()
         self._channels: dict[str, grpc.aio.Channel] = {}
@@ -90,7 +93,11 @@ class Transport:
             self._metadata = (("authorization", f"Basic {base64.b64encode(settings.key.encode()).decode()}"),)
         if settings.zone:
             self._metadata += ((_ZONE_HEADER, settings.zone),)
+        # It is 0 for an endpoint in the client's zone that has not failed since its last response.
         self._avoided_until: dict[str, float] = {}
+        if zone_address is not None:
+            self._current = settings.addresses.index(zone_address)
+            self._avoided_until[zone_address] = 0.0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
 
@@ -98,6 +105,11 @@ class Transport:
     def read_permits(self) -> asyncio.Semaphore:
         """Created in the event loop: before Python 3.10, a semaphore belongs to the loop of its creator."""
         return asyncio.Semaphore(_READS_MAX)
+
+    @property
+    def zone_address(self) -> str | None:
+        """A working endpoint in the client's zone, if one is known."""
+        return next((address for address in self.settings.addresses if self._avoided_until.get(address) == 0.0), None)
 
     async def call(
         self, request: Message, response: type[Response], effect: Effect = Effect.NONE, timeout: float | None = None

@@ -4,8 +4,11 @@ import re
 from datetime import datetime, timezone
 
 import pytest
+from braid._portal import run
+from braid._positions import list_shards
 from braid.spark import BraidDataSource
 from braid.spark._options import Options
+from cluster import wait_for
 from counting import assert_once_and_in_order, reshard, stored, write
 from manual import examples
 from pyspark.sql.types import StructType
@@ -128,6 +131,19 @@ def test_a_task_connects_in_its_own_zone_and_not_the_drivers(monkeypatch):
     monkeypatch.setenv("BRAID_CLIENT_ZONE", "executor")
     with target.connect() as transport:
         assert transport.settings.zone == "executor"
+
+
+def test_short_tasks_stay_in_their_zone_once_one_has_found_it(cluster, stream, monkeypatch):
+    monkeypatch.setenv("BRAID_CLIENT_ZONE", "z2")
+
+    def task_begins_in_zone():
+        with Options(options(cluster, stream)).target().connect() as transport:
+            first = transport._current
+            run(list_shards(transport, stream.name))
+        return first == 2
+
+    wait_for("a task in the zone", task_begins_in_zone)
+    assert all(task_begins_in_zone() for _ in range(20))
 
 
 def test_bad_schemas_and_overwriting_are_refused():

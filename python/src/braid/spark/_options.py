@@ -18,6 +18,10 @@ from braid.v1 import braid_pb2 as v1
 _UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 _DURATION = re.compile(r"(\d{1,5}(?:\.\d+)?) ?(ms|s|m|h|d)")
 
+# By zone and endpoints. A short task ends before it can find its zone, so it leaves what it knows to the next task of its
+# process. This is global because Spark unpickles a new `Target` for each task.
+_zone_addresses: dict[tuple[str | None, tuple[str, ...]], str | None] = {}
+
 
 @dataclass(frozen=True)
 class Target:
@@ -29,10 +33,13 @@ class Target:
     @contextmanager
     def connect(self) -> Iterator[Transport]:
         # An executor may be in another zone than the driver.
-        transport = Transport(replace(self.settings, zone=load_zone()))
+        settings = replace(self.settings, zone=load_zone())
+        key = (settings.zone, settings.addresses)
+        transport = Transport(settings, _zone_addresses.get(key))
         try:
             yield transport
         finally:
+            _zone_addresses[key] = transport.zone_address
             run(transport.close())
 
 
