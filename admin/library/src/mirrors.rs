@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use braid_client::{Client, Resource};
 use braid_env::time::{unix_ms, wall_ms};
-use braid_mirror::{Site, is_auxiliary};
+use braid_mirror::Site;
 use braid_pipeline::{KinesisProgress, Message, Mirror, MirrorProgress, Source, Spec};
 use braid_stream::mirror::calls::Description;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -58,8 +58,7 @@ impl MirrorStatus {
             Vec::from_iter(client.list_streams().await?.into_iter().map(|stream| stream.name).filter(is_selected));
         let role = |name: String| async move {
             let found = Site::new(client, &name).find().await.map_err(|error| Error::Failed(error.to_string()))?;
-            let found = found.filter(|found| !is_auxiliary(&name, found));
-            Ok::<_, Error>(found.map(|found| (name, StreamRole::new(&found))))
+            Ok::<_, Error>(found.filter(|found| !found.is_managed).map(|found| (name, StreamRole::new(&found))))
         };
         let roles = stream::iter(Vec::from_iter(names.into_iter().map(role))).buffered(DESCRIBED_AT_ONCE);
         let streams = roles.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();

@@ -34,7 +34,7 @@ pub use error::{MirrorError, PROMOTION_EXPIRED, Side};
 pub use memory::{MemoryShare, TransferMemory};
 pub use readers::EXPIRY_MARGIN_MS;
 use session::Session;
-pub use site::{Site, is_auxiliary};
+pub use site::Site;
 pub use switch::{fence, promote_by_force};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));

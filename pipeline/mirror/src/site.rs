@@ -148,10 +148,4 @@ impl Site {
     }
 }
 
-/// Whether it is a resource's own error stream, or a mirror's lease stream. A pattern leaves these out: their copies would take the
-/// names that the second site's resources need. A direct-put delivery owns its stream too, but producers write to that one.
-pub fn is_auxiliary(name: &str, stream: &Description) -> bool {
-    stream.is_managed && (name.ends_with(".errors") || name.ends_with(".mirror.source"))
-}
-
 const WRONG_REPLY: MirrorError = MirrorError::NotYet("a node has responded to another request");

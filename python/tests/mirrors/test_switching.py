@@ -51,17 +51,18 @@ def test_a_planned_switch_under_load_loses_nothing_and_reverses_without_a_copy(f
 
 
 def test_a_pattern_switches_a_direct_put_stream_and_back_but_no_error_or_lease_stream(first, second):
+    """The direct-put stream's name looks like that of an error stream."""
     first.start_worker()
     lake = (first.directory / "lake").as_uri()
-    first.run("delivery", "create", "lake", "--stream", "clicks", "--direct-put", "--to", lake)
-    first.run("put", "clicks", "0")
+    first.run("delivery", "create", "lake", "--stream", "shop.errors", "--direct-put", "--to", lake)
+    first.run("put", "shop.errors", "0")
     for site, source, name, number in ((second, first, "dr", "1"), (first, second, "back", "2")):
         site.run("mirror", "create", name, "--from", source.endpoints[0], "--stream", "*")
         site.run("mirror", "promote", name)
-        assert [stream["name"] for stream in site.status(name)["streams"]] == ["clicks"]
-        assert "mirror" in source.refused("put", "clicks", "x")
-        site.run("put", "clicks", number)
-    assert sorted(stored(first.stream("clicks"))) == [0, 1, 2]
+        assert [stream["name"] for stream in site.status(name)["streams"]] == ["shop.errors"]
+        assert "mirror" in source.refused("put", "shop.errors", "x")
+        site.run("put", "shop.errors", number)
+    assert sorted(stored(first.stream("shop.errors"))) == [0, 1, 2]
 
 
 @pytest.mark.parametrize(("flags", "way_back"), [((), "without a copy"), (("--prefix", "eu."), "copies them afresh")])

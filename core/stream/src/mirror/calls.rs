@@ -117,7 +117,8 @@ pub struct Description {
     pub is_compressed: bool,
     /// The id of its key, if it is encrypted.
     pub key_id: Option<String>,
-    /// Whether it belongs to a resource, as an error stream does.
+    /// Whether it is a resource's own error stream, or a mirror's lease stream. A pattern leaves these out: their copies would take
+    /// the names that the second site's resources need. It is false for a direct-put stream, because producers write to that one.
     pub is_managed: bool,
     pub shards: BTreeMap<u32, StreamShard>,
     /// The lowest index of a child that is not open yet.

@@ -293,7 +293,9 @@ fn identity(catalog: &Catalog, stream: &Stream) -> Identity {
 }
 
 fn describe(catalog: &Catalog, stream: &Stream) -> Description {
-    let mut managed = catalog.resources().values().flat_map(|resource| resource.managed_streams());
+    // A mirror's lease stream is also its error stream.
+    let owners = catalog.resources().values().filter(|resource| resource.errors.id == stream.id);
+    let mut managed = owners.flat_map(|resource| resource.managed_streams());
     Description {
         identity: identity(catalog, stream),
         revision: catalog.revision(),

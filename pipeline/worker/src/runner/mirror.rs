@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use braid_client::{Client, ShardLease};
 use braid_env::time::{unix_ms, wall_ms};
-use braid_mirror::{MemoryShare, MirrorError, Options, Side, Site, Status, StreamCopy, is_auxiliary};
+use braid_mirror::{MemoryShare, MirrorError, Options, Side, Site, Status, StreamCopy};
 use braid_pipeline::limits::MIRROR_STREAMS_MAX;
 use braid_pipeline::{Counts, Message, Mirror, MirrorProgress, Progress};
 use metrics::{Gauge, gauge};
@@ -173,11 +173,11 @@ impl<'a> MirrorRunner<'a> {
         Ok(selected)
     }
 
-    /// A pattern leaves out the source's auxiliary streams, and its mirrors of streams here.
+    /// A pattern leaves out the source's managed error streams and lease streams, and its mirrors of streams here.
     async fn is_original(&self, source: &Client, stream: &str) -> Result<bool, Stall> {
         let found =
             Site::new(source, stream).on(Side::Source).find().await.map_err(|error| self.problem(stream, &error))?;
-        let Some(found) = found.filter(|found| !is_auxiliary(stream, found)) else { return Ok(false) };
+        let Some(found) = found.filter(|found| !found.is_managed) else { return Ok(false) };
         let Some(upstream) = found.mirror.and_then(|mirror| mirror.source) else { return Ok(true) };
         Ok(self.own_cluster().await? != Some(upstream.cluster.to_string()))
     }
