@@ -81,12 +81,14 @@ impl MirrorError {
     /// Whether waiting alone will not help.
     pub fn is_lasting(&self) -> bool {
         match self {
-            MirrorError::Call { error, .. } => {
-                error.reason() == Some(Reason::PermissionDenied) || error.kind() == ErrorKind::InvalidArgument
-            }
+            MirrorError::Call { error, .. } => self.is_denied() || error.kind() == ErrorKind::InvalidArgument,
             MirrorError::NotYet(_) => false,
             _ => true,
         }
+    }
+
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, MirrorError::Call { error, .. } if error.reason() == Some(Reason::PermissionDenied))
     }
 }
 

@@ -39,6 +39,9 @@ pub use switch::{fence, promote_by_force};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
+/// Each denied attempt is a line in the audit log, and a mirror may have hundreds of streams.
+const DENIED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30));
+
 /// An election at either site interrupts the copy for a moment. That is not worth a report.
 const REPORTED_AFTER: Duration = Duration::from_secs(3);
 
@@ -109,9 +112,12 @@ impl StreamCopy {
     pub async fn run(&self) {
         let mut failures = 0;
         while let Err(error) = Box::pin(Session::run(self)).await {
+            // During a promotion, writers may be waiting.
+            let backoff =
+                if error.is_denied() && self.options.promoted_term.is_none() { DENIED_BACKOFF } else { BACKOFF };
             let is_first = self.note_failure(error);
             failures = if is_first { 1 } else { failures + 1 };
-            time::sleep(BACKOFF.delay(failures)).await;
+            time::sleep(backoff.delay(failures)).await;
         }
         let mut status = self.lock();
         status.problem = None;

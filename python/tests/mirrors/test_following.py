@@ -313,18 +313,21 @@ def test_secured_sites_need_the_published_policy_and_encrypt_again(tmp_path, mir
         second.run("put", "orders", "--key", "k", "more")
 
 
+def wait_for_event(site, user, action, error="", **parameters):
+    """`error` is a part of the event's error message."""
+
+    def is_wanted(event):
+        is_users = event["userIdentity"].get("arn", "").endswith(f"user/{user}")
+        has_parameters = parameters.items() <= event.get("requestParameters", {}).items()
+        return is_users and event["eventName"] == action and has_parameters and error in event.get("errorMessage", "")
+
+    def is_recorded():
+        return any(is_wanted(json.loads(line)) for line in site.attempt("audit", "export").stdout.splitlines())
+
+    wait_for(f"{action} by {user} is recorded, with {parameters}", is_recorded)
+
+
 def test_both_sites_audit_a_mirror(tmp_path, mirror_policy):
-    def wait_for_event(site, user, action, **parameters):
-        def is_wanted(event):
-            is_users = event["userIdentity"].get("arn", "").endswith(f"user/{user}")
-            has_parameters = parameters.items() <= event.get("requestParameters", {}).items()
-            return is_users and event["eventName"] == action and has_parameters
-
-        def is_recorded():
-            return any(is_wanted(json.loads(line)) for line in site.attempt("audit", "export").stdout.splitlines())
-
-        wait_for(f"{action} by {user} is recorded, with {parameters}", is_recorded)
-
     with Site(tmp_path / "a", secured=True) as first, Site(tmp_path / "b", secured=True) as second:
         second.start_worker()
         first.create("orders")
@@ -342,3 +345,21 @@ def test_both_sites_audit_a_mirror(tmp_path, mirror_policy):
         wait_for_event(second, "worker", "kinesis:PutRecords", streamName="orders", records=1)
         wait_for_event(second, "worker", "braid:WriteMirror", streamName="orders", change="Create")
         wait_for_event(second, "worker", "braid:WriteMirror", change="Settings", retentionMs=48 * 3_600_000)
+
+
+def test_both_sites_audit_the_denials_inside_a_mirrors_calls(tmp_path):
+    def policy(*actions):
+        allow = {"Effect": "Allow", "Action": actions, "Resource": "*"}
+        return json.dumps({"Version": "2012-10-17", "Statement": [allow]})
+
+    with Site(tmp_path / "a", secured=True) as first, Site(tmp_path / "b", secured=True) as second:
+        second.start_worker()
+        first.create("orders")
+        create = ("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        create += ("--remote-ca", first.credentials["ca"])
+        create += ("--remote-key-file", first.create_key("mirror", policy("braid:ReadMirror")))
+        second.run(*create, key_file=second.create_key("owner", policy("braid:*Mirror*")))
+        wait_for_event(second, "worker", "braid:WriteMirror", "user/owner may not", streamName="orders")
+
+        second.create_key("owner", policy("braid:*Mirror*", "kinesis:CreateStream", "kinesis:PutRecords"))
+        wait_for_event(first, "mirror", "braid:ReadMirror", "kinesis:GetRecords", streamName="orders")

@@ -70,6 +70,11 @@ impl Mirrors {
 
     /// No read counts against the shards' limits, so a mirror that catches up throttles no consumer.
     pub async fn read(&self, call: &Call, name: &StreamName, request: Request<ReadCall>) -> Result<Reply, Error> {
+        let reply = self.serve_read(call, name, request).await;
+        reply.inspect_err(|error| self.note_denial(call, Operation::get("braid:ReadMirror"), name, error))
+    }
+
+    async fn serve_read(&self, call: &Call, name: &StreamName, request: Request<ReadCall>) -> Result<Reply, Error> {
         self.cluster.in_force(Level::MIRRORS).await?;
         let principal = &self.access.mirroring_principal(call, name, request.mirror.as_deref())?;
         self.authorize(principal, name, &["braid:ReadMirror"])?;
@@ -105,13 +110,21 @@ impl Mirrors {
             match &written {
                 Ok(()) => self.audit.note_event(event),
                 Err(error) if error.certainty == Certainty::Unknown => {
-                    self.audit.note_event(event.failed("OUTCOME_UNKNOWN", &error.message));
+                    self.audit.note_event(event.failed("ERROR_REASON_OUTCOME_UNKNOWN", &error.message));
                 }
                 // A worker repeats a refused change for as long as its mirror exists.
                 Err(_) => {}
             }
         }
-        written
+        written.inspect_err(|error| self.note_denial(call, operation, name, error))
+    }
+
+    /// The API records only the denial of a call's own action. The further actions, and the owner's rights, are checked here.
+    fn note_denial(&self, call: &Call, operation: &Operation, name: &StreamName, error: &Error) {
+        if error.reason == Reason::Denied && self.audit.audits(call, operation, true) {
+            let event = Event::new(&call.principal, operation, Parameters::new().with("stream_name", name.as_str()));
+            self.audit.note_event(event.failed("ERROR_REASON_PERMISSION_DENIED", &error.message));
+        }
     }
 
     async fn carry_out(&self, call: &Call, name: &StreamName, request: Request<WriteCall>) -> Result<(), Error> {
