@@ -1,5 +1,6 @@
 """A mirror follows its source, and says when it can't."""
 
+import base64
 import json
 import random
 import time
@@ -7,8 +8,10 @@ from datetime import datetime, timedelta, timezone
 
 import boto3
 import braid
+import grpc
 import pytest
-from cluster import wait_for
+from braid.v1 import braid_pb2 as v1
+from cluster import BOUND_S, wait_for
 from counting import assert_once_and_in_order, open_shards, reshard, stored, take, write
 from links import Link
 from sites import Site, contents, count, wait_until_mirrored
@@ -363,3 +366,28 @@ def test_both_sites_audit_the_denials_inside_a_mirrors_calls(tmp_path):
 
         second.create_key("owner", policy("braid:*Mirror*", "kinesis:CreateStream", "kinesis:PutRecords"))
         wait_for_event(first, "mirror", "braid:ReadMirror", "kinesis:GetRecords", streamName="orders")
+
+
+def test_a_skip_and_a_failed_append_are_audited(tmp_path, first, orders):
+    def write_mirror(*call):
+        """`call` is a `WriteCall` in postcard. It follows the version, and the request's two absent fields."""
+        request = v1.WriteMirrorRequest(stream_name="orders", body=bytes([1, 0, 0, *call]))
+        key = base64.b64encode(second.credentials["key_file"].read_bytes().strip()).decode()
+        trusted = grpc.ssl_channel_credentials(second.credentials["ca"].read_bytes())
+        with grpc.secure_channel(f"127.0.0.1:{second.ports[0]}", trusted) as channel:
+            method = channel.unary_unary("/braid.v1.Braid/WriteMirror")
+            method(request.SerializeToString(), metadata=[("authorization", f"Basic {key}")], timeout=BOUND_S)
+
+    with Site(tmp_path / "b", secured=True) as second:
+        second.start_worker()
+        second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        wait_for("the mirror runs", lambda: second.status("dr")["complete_ms"])
+        second.run("stream", "tag", "orders", "braid:audit=on")
+
+        write_mirror(5, 1, 0, 7, 0)  # shard 1 skips from offset 0 to 7
+        skip = {"change": "Skip", "shardId": "shardId-000000000001", "fromOffset": 0, "toOffset": 7}
+        wait_for_event(second, "admin", "braid:WriteMirror", streamName="orders", **skip)
+
+        with pytest.raises(grpc.RpcError):
+            write_mirror(4, 1, 0, 0, 3, 0, 0, 0, 0, 0)  # shard 0 gets a slice that counts 3 records, but has no bytes
+        wait_for_event(second, "admin", "kinesis:PutRecords", streamName="orders", records=3)

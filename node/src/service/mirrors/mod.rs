@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use braid_stream::catalog::{Catalog, ChangeMirror, MirrorChange, MirrorError, MirroredStep, Stream};
 use braid_stream::catalog_command::AttributeChange;
-use braid_stream::ids::{GroupId, Offset};
+use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::limits::BATCH_BYTES_MAX;
 use braid_stream::mirror::calls::{
     Description, MirroredSlice, ReadCall, Reply, Request, ShardEnd, SwitchCall, TRANSFER_BYTES_MAX, WriteCall,
@@ -270,9 +270,9 @@ impl Mirrors {
         let records: usize = slices.iter().map(|(_, slice)| slice.count as usize).sum();
         let by_home = by_home(routes, slices)?.into_iter();
         let parts = by_home.map(|(group, slices)| (group, MirrorPart::Append { slices, needs_key }));
-        self.ask_all(call, routes, parts.collect()).await?;
+        // An append that fails may still store some of its slices, and the worker continues after those.
         self.audit.note_use(call, "PutRecords", &routes.stream.name, Some(records));
-        Ok(())
+        self.ask_all(call, routes, parts.collect()).await.map(drop)
     }
 
     async fn ask_all(
@@ -293,8 +293,11 @@ fn audited_change(call: &WriteCall) -> Option<Parameters> {
         WriteCall::Settings(settings) => Some(change("Settings").with("retention_ms", settings.retention_ms)),
         WriteCall::Encrypt(key_id) => Some(change("Encrypt").with("key_id", key_id)),
         WriteCall::Reshard { first_child, .. } => Some(change("Reshard").with("first_child", first_child)),
+        WriteCall::Skip(skip) => {
+            let on_shard = change("Skip").with("shard_id", ShardId::name_of(skip.shard));
+            Some(on_shard.with("from_offset", skip.from.0).with("to_offset", skip.to.0))
+        }
         WriteCall::Append { .. }
-        | WriteCall::Skip(_)
         | WriteCall::Producers(_)
         | WriteCall::ConsumerGroup(_)
         | WriteCall::KclLeases { .. } => None,
