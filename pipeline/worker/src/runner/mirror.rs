@@ -320,10 +320,14 @@ fn summarize(
         progress.listed_ms = listed_ms;
         progress.streams = statuses.len() as u32;
         progress.complete_ms = complete_ms;
-        let readers = statuses.iter().flat_map(|(stream, status)| {
+        let mut readers = statuses.iter().flat_map(|(stream, status)| {
             status.readers_ahead.iter().map(move |reader| format!("{reader} of stream {stream}"))
         });
-        progress.readers_ahead = readers.take(READERS_AHEAD_MAX).collect();
+        progress.readers_ahead = readers.by_ref().take(READERS_AHEAD_MAX).collect();
+        let unnamed = readers.count();
+        if unnamed > 0 {
+            progress.readers_ahead.push(format!("{unnamed} more of the consumers"));
+        }
     }
     progress
 }
@@ -363,5 +367,18 @@ mod tests {
     fn a_silent_source_advances_nothing() {
         assert_eq!(complete_ms(&[Some(9), None], 5), 5);
         assert_eq!(complete_ms(&[], 5), 5);
+    }
+
+    #[test]
+    fn readers_beyond_the_limit_are_counted() {
+        let last_entry = |streams: usize| {
+            let mut status = Status::default();
+            status.complete_ms = Some(1);
+            status.readers_ahead = vec!["consumer group billing".into()];
+            let statuses = (0..streams).map(|nth| (format!("{nth:02}"), status.clone())).collect();
+            summarize(&statuses, 0, 0, &MirrorProgress::default()).readers_ahead.pop().unwrap()
+        };
+        assert_eq!(last_entry(20), "consumer group billing of stream 19");
+        assert_eq!(last_entry(30), "10 more of the consumers");
     }
 }
