@@ -1,6 +1,7 @@
 //! `braid mirror fence`: after a forced promotion of the other site, makes the former source read-only, and saves what only it has.
 //!
-//! Invariant: the export is reported only after the file was read back, and has every record after the other site's ends.
+//! Invariant: the export is reported only after the file was read back, and has every record after the other site's ends
+//! that has not expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -12,7 +13,7 @@ use braid_admin::text::counted;
 use braid_client::{Client, Offset, SequenceNumber, ShardId};
 use braid_mirror::{EXPIRY_MARGIN_MS, Side, Site, fence};
 use braid_stream::catalog::StreamShard;
-use braid_stream::mirror::calls::{Description, MirroredSlice, ShardEnd, TRANSFER_BYTES_MAX};
+use braid_stream::mirror::calls::{Description, MirroredSlice, ShardEnd, ShardSlices, TRANSFER_BYTES_MAX};
 use braid_stream::slice::EncodedRecords;
 use serde_json::json;
 
@@ -98,8 +99,8 @@ pub async fn run(client: &Client, args: Args, format: Format) -> Result<(), Fail
     let still_fenced =
         |failure: Failure| failure.prefixed(&format!("stream {stream} is read-only, but not exported: "));
     let export = async {
-        let missing = find_missing(&here, &fenced, &there).await?;
-        let written = write_file(&here.bound_to(&fenced), &fenced, &missing.kept, path).await?;
+        let mut missing = find_missing(&here, &fenced, &there).await?;
+        let written = write_file(&here.bound_to(&fenced), &fenced, &mut missing, path).await?;
         verify(path, &written)?;
         Ok((written, missing.expired))
     };
@@ -214,15 +215,21 @@ fn never_mirrored(own: &Shards, other: &Shards) -> BTreeSet<u32> {
     found
 }
 
-/// Returns what the file has.
-async fn write_file(here: &Site, stream: &Description, missing: &[Span], path: &Path) -> Result<Vec<Span>, Failure> {
+/// Returns what the file has. Adds the records that expire meanwhile to `missing.expired`.
+async fn write_file(
+    here: &Site,
+    stream: &Description,
+    missing: &mut Missing,
+    path: &Path,
+) -> Result<Vec<Span>, Failure> {
     let unwritable = |error: std::io::Error| Failure::failed(format!("{}: {error}", path.display()));
     let mut file = BufWriter::new(File::create_new(path).map_err(unwritable)?);
     let mut written = Vec::new();
-    for span in missing {
+    for span in &missing.kept {
         let mut next = span.offsets.start;
         while next < span.offsets.end {
-            for slice in read_on(here, stream, span, &mut next).await? {
+            let read = here.slices(vec![(span.shard, next)], TRANSFER_BYTES_MAX).await.map_err(failure)?.pop();
+            for slice in accept_read(read, span, stream.settings.retention_ms, &mut next, &mut missing.expired)? {
                 for line in lines(span.shard, stream.shards[&span.shard].created_s, &slice)? {
                     writeln!(file, "{line}").map_err(unwritable)?;
                 }
@@ -234,22 +241,27 @@ async fn write_file(here: &Site, stream: &Description, missing: &[Span], path: &
     Ok(written)
 }
 
-/// Reads some of the span's slices, and advances `next`. Of the older records, it leaves out those that expire here too.
-async fn read_on(
-    here: &Site,
-    stream: &Description,
+/// Returns the slices to export of a read from `next`, and advances `next`. Of the older records, it leaves out those that expire here too.
+fn accept_read(
+    read: Option<ShardSlices>,
     span: &Span,
+    retention_ms: u64,
     next: &mut Offset,
+    expired: &mut Vec<Span>,
 ) -> Result<Vec<MirroredSlice>, Failure> {
     let from = *next;
     let gone = || Failure::failed(format!("the records of {} from offset {from} on are gone", ShardId(span.shard)));
-    let read = here.slices(vec![(span.shard, from)], TRANSFER_BYTES_MAX).await.map_err(failure)?.pop();
-    let read = read.filter(|read| read.first == from || span.kind == SpanKind::Older).ok_or_else(gone)?;
+    // Retention goes on. If a trim failed the export, the next trim could fail its repetition.
+    let read = read.filter(|read| read.first == from.max(read.end.trimmed) || span.kind == SpanKind::Older);
+    let read = read.ok_or_else(gone)?;
+    if from < read.first {
+        expired.push(Span { offsets: from..read.first.min(span.offsets.end), ..*span });
+    }
     *next = read.slices.last().map_or(read.first, MirroredSlice::end);
     if *next <= from {
         return Err(gone());
     }
-    let kept_since_ms = (read.time_ms + EXPIRY_MARGIN_MS).saturating_sub(stream.settings.retention_ms);
+    let kept_since_ms = (read.time_ms + EXPIRY_MARGIN_MS).saturating_sub(retention_ms);
     let mut slices = read.slices;
     if span.kind == SpanKind::Older {
         slices.retain(|slice| slice.first < span.offsets.end && slice.arrival_ms >= kept_since_ms);
@@ -366,5 +378,24 @@ mod tests {
 
         let (other, other_ends) = site(&[(0, None, 15..15), (1, Some(0), 40..50)]);
         assert!(compare(&own, &own_ends, &other, &other_ends).expired.is_empty());
+    }
+
+    #[test]
+    fn a_trim_during_the_export_is_counted_but_another_gap_fails_it() {
+        let read = |trimmed: u64| {
+            let (_, ends) = site(&[(0, None, trimmed..15)]);
+            let end = ends[&0];
+            Some(ShardSlices { shard: 0, first: Offset(15), slices: Vec::new(), end, time_ms: 0, is_encrypted: false })
+        };
+        let mut expired = Vec::new();
+        for kind in [SpanKind::Tail, SpanKind::Unknown] {
+            let span = Span { shard: 0, offsets: Offset(5)..Offset(15), kind };
+            assert!(accept_read(read(5), &span, 0, &mut Offset(5), &mut expired).is_err());
+
+            let mut next = Offset(5);
+            accept_read(read(15), &span, 0, &mut next, &mut expired).unwrap();
+            assert_eq!(next, Offset(15));
+        }
+        assert_eq!(counts(&expired), [0, 10, 10]);
     }
 }
