@@ -4,6 +4,7 @@
 //! here, so a new field, which may hold a secret or a record, stays out.
 
 use braid_proto::v1;
+use braid_stream::mirror::calls::{self, Request, SwitchCall};
 use prost::Name;
 use serde_json::{Value, json};
 
@@ -137,7 +138,6 @@ on_a_stream! {
     ReadMirrorRequest()
     SetDeletionProtectionRequest(enabled)
     SplitShardRequest(shard_to_split new_starting_hash_key)
-    SwitchMirrorRequest()
     UpdateShardCountRequest(target_shard_count)
     WatchShardsRequest()
     WriteMirrorRequest()
@@ -285,6 +285,21 @@ impl ApiRequest for v1::ChangeConsumerGroupRequest {
                 .with("timestampMs", given(to.timestamp_ms))
         });
         fields!(self; stream_name group_name delete force).with("resetTo", position)
+    }
+}
+
+impl ApiRequest for v1::SwitchMirrorRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::On(Target::Stream(stream_name(&self.stream_name)?)))
+    }
+
+    fn parameters(&self) -> Parameters {
+        let named = |change: &str| fields!(self; stream_name).with("change", change);
+        match calls::decode::<Request<SwitchCall>>(&self.body).map(|request| request.call) {
+            Ok(SwitchCall::Fence { .. }) => named("Fence"),
+            Ok(SwitchCall::Promote { is_forced, .. }) => named("Promote").with("forced", is_forced),
+            Err(_) => named(""),
+        }
     }
 }
 

@@ -349,6 +349,11 @@ def test_both_sites_audit_a_mirror(tmp_path, mirror_policy):
         wait_for_event(second, "worker", "braid:WriteMirror", streamName="orders", change="Create")
         wait_for_event(second, "worker", "braid:WriteMirror", change="Settings", retentionMs=48 * 3_600_000)
 
+        first.run("mirror", "fence", "orders")
+        first.run("mirror", "promote", "--force", "--stream", "orders")
+        wait_for_event(first, "admin", "braid:SwitchMirror", streamName="orders", change="Fence")
+        wait_for_event(first, "admin", "braid:SwitchMirror", streamName="orders", change="Promote", forced=True)
+
 
 def test_both_sites_audit_the_denials_inside_a_mirrors_calls(tmp_path):
     def policy(*actions):
