@@ -25,6 +25,11 @@ def recorder() -> str:
     return read("record_node.py", "scenario*.py")
 
 
+def repeated_commands() -> str:
+    """The recorder, without the node's commands whose output it does not keep."""
+    return "".join(re.findall(r'(?ms)^(?:READS|OTHERS) = """.*?"""', read("record_node.py"))) + read("scenario*.py")
+
+
 def released_formats() -> set[str]:
     """Returns their names with today's paths."""
     names = read("*/formats.txt")
@@ -73,7 +78,7 @@ def missing_commands(names: set[str]) -> Iterator[str]:
         if name in released:
             if not re.search(rf"braid {name}(?![\w-])", replayed):
                 yield f"braid {name}: it is released, but no recording has its output"
-        elif not re.search(rf'(?m)(^\d+ |^ +"|braid ){name}(?![\w-])', recorder()):
+        elif not re.search(rf'(?m)(^\d+ |^ +"|braid ){name}(?![\w-])', repeated_commands()):
             yield f"braid {name}: add it to OTHERS in tests/releases/record_node.py, or to a scenario"
 
 

@@ -98,6 +98,7 @@ FORMATS_LEFT_OUT = {
 
 # flags.txt still has their flags.
 COMMANDS_LEFT_OUT = {
+    "alert replay": "it always refuses",
     "cluster invite": "it needs nodes with certificates",
     "cluster replace-ca": "it needs nodes with certificates",
     "cluster replace-node": "it needs several nodes",
@@ -105,6 +106,7 @@ COMMANDS_LEFT_OUT = {
     "cluster rotate-key": "it needs a restart; core/stream/golden/ has what it stores",
     "console": "a server; console-urls.txt has its pages",
     "dev": "it starts a cluster of its own",
+    "mirror resolve": "it needs a gap, which takes the source's whole retention",
     "node drain": "it needs several nodes",
     "node join": "it needs several nodes",
     "node remove": "it needs several nodes",

@@ -263,11 +263,11 @@ cluster transfer-leader --group 1 --to 1
 7 query delete copy --yes
 20 alert list
 20 alert describe hot
-20 alert test hot
+20 alert test --stream events --by user --when 'length(page) > 0'
+20 alert create other --stream events --paused --by device --silent 15m
 20 alert update dead --silent 20m
 20 alert tag dead team=web
 20 alert errors dead
-20 alert replay dead --no-wait
 20 alert resume dead --no-wait
 20 alert pause dead --no-wait
 20 alert delete dead --yes
@@ -302,6 +302,8 @@ cluster transfer-leader --group 1 --to 1
 12 cluster storage
 12 cluster check-bucket --deep
 17 storage accept-loss tiered
+17 storage off
+17 storage on
 13 schema infer moved
 13 schema set moved 'user string'
 13 schema delete moved
@@ -311,13 +313,16 @@ cluster transfer-leader --group 1 --to 1
 13 dashboard delete other
 14 source create other --from postgres://braid@db.invalid/shop --table public.other --stream orders --paused
 15 cluster verify
+22 mirror create other --from site-a.invalid --stream other --no-wait
+22 mirror pause other --no-wait
 22 mirror list
 22 mirror status dr
 22 mirror update dr --stream more --no-wait
-22 mirror resolve dr --accept-gap --no-wait
 22 mirror resume dr --no-wait
 22 mirror delete dr --yes
 22 backup restore-stream backup clicks --as restored
+22 mirror fence restored
+22 mirror promote --force --stream restored
 """
 
 
