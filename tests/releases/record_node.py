@@ -114,6 +114,21 @@ stream delete deleted
 22 mirror pause dr --no-wait
 22 delivery create centre --stream events --paused --to braid+http://centre.invalid/all --origin plant --bandwidth 1MB
 22 source create aws --stream orders --paused --from kinesis+https://kinesis.invalid/orders --remote-key-file s3.key
+22 stream create traced --shards 1 --retention 8760h
+22 put traced --file lines --header site=north --header trace=1 --producer-time 2020-01-01T00:00:00Z
+22 put tiered traced --key user-1 --header site=north --producer-time 2020-01-01T00:00:00Z
+22 put vault traced --key user-1 --header site=north --producer-time 2020-01-01T00:00:00Z
+22 access role set web --allow kinesis:PutRecord --stream clicks --bytes-per-second 5KiB \
+    --issuer https://id.invalid --audience shop --issuer-keys issuer-keys.json
+22 alert create mean --stream events --paused --by device --window 5m --hop 1m --where 'temp > 0' \
+    --when 'avg(temp) > 30' --to https://hook.invalid/mean --signing-secret-file signing-secret
+22 trigger create signed --stream events --paused --webhook https://app.invalid/hook --signing-secret-file signing-secret
+22 delivery create signed --stream events --paused --to https://app.invalid/in --signing-secret-file signing-secret
+22 delivery create latest --stream events --paused --to postgres://braid@db.invalid/shop --table latest \
+    --upsert user --version-column at --delete-older
+22 delivery create oauth --stream events --paused --to s3://lake/oauth --format iceberg --table web.oauth \
+    --catalog https://catalog.invalid --oauth-file s3.key --oauth-url https://id.invalid/token --oauth-scope catalog
+22 query create weekly --stream events --paused --into visits --tumble week 'SELECT count(*) AS visits FROM events'
 15 stream create scaled --shards 1 --retention 8760h
 15 put scaled --file lines --producer before-split
 15 shard split scaled 0
@@ -129,6 +144,8 @@ WRITES += "".join(f"16 put wanderer {n}\n16 shard move wanderer 0 --to-group {1 
 LAST_WRITES = """
 7 delivery pause direct --no-wait
 7 channel pause archive --no-wait
+22 backup create earlier-backup
+22 backup restore-stream earlier-backup traced --as recovered
 stream create bulk --shards 1 --retention 8760h --write-rate 16MiB --read-rate 64MiB
 21 stream update bulk --compression off
 10 shard move bulk 0 --to-group 1
@@ -184,6 +201,11 @@ get clicks
 15 put scaled --file lines --producer after-split
 15 get scaled
 16 get wanderer
+20 alert list
+22 get traced
+22 get recovered
+22 stream describe spread
+22 get spread
 22 get fenced
 22 shard list promoted
 22 get promoted
@@ -354,6 +376,7 @@ def write_data(cluster: Cluster, program: Path, level: int) -> None:
     with recording_time():
         create_lease_table(cluster)
         create_aws_deliveries(cluster)
+        create_on_demand_stream(cluster)
     wait_for("the eviction of tiered records", lambda: is_evicted("tiered") and is_evicted("vault"))
     for line in commands(LAST_WRITES, level):
         cluster.braid(program, line)
@@ -369,6 +392,8 @@ def write_inputs(cluster: Cluster) -> None:
         return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement}]})
 
     chart = {"title": "Clicks", "kind": "number", "sql": "SELECT count(*) FROM clicks"}
+    # The public key of RFC 7515, A.3.
+    point = {"x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU", "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}
     files = {
         "lines": "".join(f'{{"user": "user-{n % 7}", "page": "café {n}"}}\n' for n in range(20)),
         # More than a segment.
@@ -378,6 +403,8 @@ def write_inputs(cluster: Cluster) -> None:
         "dashboard.json": json.dumps({"braid_dashboard": 1, "range_s": 900, "charts": [chart]}),
         "sized.json": json.dumps({"braid_dashboard": 2, "range_s": 900, "charts": [{**chart, "width": "full"}]}),
         "secret": "test-secret\n",
+        "signing-secret": "whsec_" + "A" * 32 + "\n",
+        "issuer-keys.json": json.dumps({"keys": [{"kty": "EC", "crv": "P-256", "alg": "ES256", "kid": "1", **point}]}),
         "s3.key": "TESTKEY:test-secret\n",
         "own-streams.json": policy(
             Action="kinesis:*",
@@ -418,3 +445,13 @@ def create_aws_deliveries(cluster: Cluster) -> None:
         StreamConfigurationList=[{"StreamARN": source, "RecordConfiguration": {"RecordFormatType": "JSON"}}],
         S3DestinationConfiguration={"StorageConfiguration": storage},
     )
+
+
+def create_on_demand_stream(cluster: Cluster) -> None:
+    """Its warm throughput needs no further shards, so the stream never scales."""
+    kinesis = cluster.aws(1)
+    arn = "arn:aws:kinesis:us-east-1:000000000000:stream/spread"
+    kinesis.create_stream(StreamName="spread", StreamModeDetails={"StreamMode": "ON_DEMAND"}, WarmThroughputMiBps=3)
+    kinesis.get_waiter("stream_exists").wait(StreamARN=arn, WaiterConfig={"Delay": 1})
+    kinesis.update_stream_record_distribution_strategy(StreamARN=arn, RecordDistributionStrategy="AUTO")
+    kinesis.put_record(StreamARN=arn, Data=b"without a key")
