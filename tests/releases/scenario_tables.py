@@ -7,7 +7,7 @@ replication slot: the source must notice that, and go on with higher numbers. te
 from pathlib import Path
 
 from cluster import Cluster, wait_for
-from recording import Step, write_files
+from recording import Step, compact, write_files
 from scenario import put, totals, wait_for_leases_to_expire
 
 PORTS: list[str] = []
@@ -23,7 +23,8 @@ exec braid worker --config worker.toml --key-file worker.key --name only""",
 }
 
 PREPARE = """
-for stream in calls orders baskets sensors doors rises visits drafts; do braid stream create $stream --shards 1; done
+for stream in calls orders baskets sensors doors rises visits drafts weeks; do braid stream create $stream --shards 1; done
+braid stream create tanks --shards 1 --retention 30d
 braid access user set worker --policy worker-policy.json
 braid access key create worker >worker.key
 braid schema set calls --format csv 'id int, site string, cost decimal(6,2)'
@@ -31,8 +32,8 @@ braid schema set sensors 'device string, ts timestamp, temp int'
 braid schema set doors 'device string, opened timestamp'
 braid reference set rooms rooms.csv
 psql $DATABASE -c 'create table orders (id int primary key, total int)' -c 'insert into orders values (1, 10), (2, 20), (3, 30)'
-psql $DATABASE -c 'create database origin' -c '\\connect origin' -c 'create table users (id int primary key, age int)' \
-  -c 'insert into users values (1, 30)'
+psql $DATABASE -c 'create database origin' -c '\\connect origin' -c 'create table users (id int primary key, age int, pin int)' \
+  -c 'insert into users values (1, 30, 1234)'
 """
 
 RESOURCES = """
@@ -40,7 +41,7 @@ braid source create shop --from $DATABASE --table public.orders --stream orders 
 braid delivery create copy --stream orders --to $DATABASE --table copy --upsert id --create-table \
   --password-env PGPASSWORD --every 200ms
 braid source create origin --from ${DATABASE%/*}/origin --table 'public.*' --stream origin --password-env PGPASSWORD \
-  --whole-rows --copy-to $DATABASE
+  --whole-rows --exclude-column users.pin --copy-to $DATABASE
 braid delivery create changes --stream origin --copy-of origin --to "file://$PWD/lake/origin" --every 1s
 braid delivery create calls --stream calls --to "file://$PWD/lake/calls" --format iceberg --partition-by site --every 1s
 psql $DATABASE -c 'create table items (name text, price int constraint cheap check (price < 10))'
@@ -52,12 +53,24 @@ braid query create visits $by_event_time --into visits --session 5m --session-ke
   'SELECT device, count(*) AS readings FROM sensors GROUP BY ALL'
 braid query create drafts $by_event_time --into drafts --tumble 1h --time-zone Asia/Kolkata --join-time-field opened \
   'SELECT room, sum(temp) AS total FROM sensors JOIN doors USING (device) JOIN rooms USING (device) GROUP BY ALL'
+braid delivery create tanks --stream tanks --to $DATABASE --table tanks --password-env PGPASSWORD --every 200ms \
+  --create-table='tank string, ts timestamp, litres int' --upsert tank --version-column ts --delete-older
+braid query create weeks --stream tanks --into weeks --tumble week --time-field ts --late 0s --idle 1h \
+  "SELECT _headers['site'] AS site, sum(litres) AS litres FROM tanks GROUP BY ALL"
 """
 
 READ_ICEBERG = """"$ICEBERG_PYTHON" - <<'END'
 from pyiceberg.table import StaticTable
 for row in StaticTable.from_metadata("lake/calls").scan().to_arrow().sort_by("id").to_pylist():
     print(*row.values(), sep=",")
+END"""
+
+# A line for each row of each snapshot, without the copy's own columns.
+READ_CHANGES = """"$ICEBERG_PYTHON" - <<'END' || true
+from pyiceberg.table import StaticTable
+for row in StaticTable.from_metadata("lake/origin/public/users").scan().to_arrow().sort_by("_generation").to_pylist():
+    if row["_op"] == "r":
+        print(*(value for name, value in row.items() if not name.startswith("_")), sep=",")
 END"""
 
 CALLS = [f"{number},site-{number % 2},0.{number}5" for number in range(9)]
@@ -97,6 +110,15 @@ def put_door(time: str) -> str:
     return put("doors", [{"device": "a", "opened": f"2020-01-01T{time}:00Z"}])
 
 
+def put_tank(tank: str, day: int, litres: int) -> Step:
+    reading = compact({"tank": tank, "ts": f"2020-01-{day:02}T00:00:00Z", "litres": litres})
+    return Step(f"braid put tanks '{reading}' --key one --header site=north >/dev/null")
+
+
+def tanks_are(*rows: str) -> Step:
+    return Step(sql("select tank, litres from tanks order by tank") + " || true", rows, waits=True)
+
+
 def copy_has(*rows: str) -> Step:
     return Step(sql("select id, total from copy order by id") + " || true", rows, waits=True)
 
@@ -111,6 +133,7 @@ def interrupt(cluster: Cluster, program: Path) -> None:
     for step in [
         Step(put_readings({"00:00": 20, "00:01": 21, "00:02": 23})),
         Step(put_door("00:00")),
+        put_tank("a", day=2, litres=1),
         Step(put_calls(CALLS[:3])),
         Step(put("baskets", [{"items": [{"name": "tea", "price": 3}, {"name": "pot", "price": 30}]}])),
         copy_has("1|10", "2|20", "3|30"),
@@ -121,7 +144,9 @@ def interrupt(cluster: Cluster, program: Path) -> None:
         totals("calls", delivered=3),
         totals("items", delivered=1, failed=1),
         Step("braid source verify origin -o json", [{"equal": True, "rows": 1}], waits=True),
+        Step(READ_CHANGES, ["1,30"], waits=True),
         Step("braid get rises --lines", [{"temp": 20}, {"temp": 21}], waits=True),
+        tanks_are("a|1"),
     ]:
         step.take(cluster, program)
     interrupt_iceberg(cluster, program)
@@ -155,6 +180,8 @@ def steps() -> list[Step]:
         # The hours of Asia/Kolkata end at half past, in UTC.
         Step(put_readings({"00:03": 26, "00:45": 0})),
         Step(put_door("00:45")),
+        # Before the database loses its positions.
+        *tank_steps(),
         *database_steps(),
         *copy_steps(),
         totals("calls", delivered=len(CALLS), failed=0),
@@ -163,6 +190,18 @@ def steps() -> list[Step]:
         Step("braid get visits --lines", [{"device": "a", "readings": 4}], waits=True),
         Step("braid get drafts --lines", [{"room": "cellar", "total": 90}], waits=True),
         Step("braid cluster upgrade --finalize >/dev/null"),
+    ]
+
+
+def tank_steps() -> list[Step]:
+    """The older version of `a` loses. 6 January is a Monday, so it closes the week, and deletes the older rows."""
+    return [
+        put_tank("a", day=1, litres=2),
+        put_tank("b", day=2, litres=4),
+        tanks_are("a|1", "b|4"),
+        put_tank("c", day=6, litres=8),
+        tanks_are("c|8"),
+        Step("braid get weeks --lines", [{"site": "north", "litres": 7}], waits=True),
     ]
 
 
@@ -190,4 +229,5 @@ def copy_steps() -> list[Step]:
         Step("braid source resolve origin --reload >/dev/null"),
         Step("braid source verify origin -o json || true", [{"equal": True, "rows": 1}], waits=True),
         Step(sql("table users"), ["1|30|170"]),
+        Step(READ_CHANGES, ["1,30,None", "1,30,170"], waits=True),
     ]
