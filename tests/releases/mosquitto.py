@@ -11,10 +11,14 @@ def subscribe(thing: str, topic: str, flags: str, port: str = "$MQTT_PORT") -> s
     return f"mosquitto_sub {_connection(thing, port)} -W {TIMEOUT_S // 2} -t '{topic}' {flags}"
 
 
-def shadow(thing: str, operation: str, request: str, port: str = "$MQTT_PORT") -> str:
+def shadow(thing: str, operation: str, document: str, port: str = "$MQTT_PORT") -> str:
+    return request(thing, f"shadow/{operation}", document, port)
+
+
+def request(thing: str, operation: str, document: str, port: str = "$MQTT_PORT") -> str:
     """Prints the accepted response. It has its own client id, and so leaves the thing's session alone."""
-    topic = f"$aws/things/{thing}/shadow/{operation}"
-    flags = f"-i {thing}.shadow -W {TIMEOUT_S // 2} -t '{topic}' -e '{topic}/accepted' -m '{request}'"
+    topic = f"$aws/things/{thing}/{operation}"
+    flags = f"-i {thing}.shadow -W {TIMEOUT_S // 2} -t '{topic}' -e '{topic}/accepted' -m '{document}'"
     return f"mosquitto_rr {_connection(thing, port)} {flags}"
 
 

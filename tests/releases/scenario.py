@@ -118,9 +118,15 @@ def append_lines(first: int, last: int) -> str:
 
 
 def prepare(cluster: Cluster, program: Path) -> None:
+    def may_publish(topic: str, common_name: str) -> dict[str, object]:
+        condition = {"StringEquals": {"iot:Certificate.Subject.CommonName": common_name}}
+        resource = f"arn:aws:iot:*:*:topic/{topic}"
+        return {"Effect": "Allow", "Action": "iot:Publish", "Resource": resource, "Condition": condition}
+
     statements = [
         {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"},
-        {"Effect": "Allow", "Action": "iot:Publish", "Resource": "arn:aws:iot:*:*:topic/farm/valve-*"},
+        may_publish("farm/valve-*", common_name="valve"),
+        may_publish("farm/*", common_name="main-valve"),
     ]
     # The window of minute 1 will be open, with half of its records.
     windows = [(0, DEVICES_PER_WINDOW, 1), (1, 2, 2), (2, 1, 1)]

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from cluster import TIMEOUT_S, Cluster, wait_for
-from mosquitto import publish, subscribe
+from mosquitto import publish, request, subscribe
 from recording import Step, write_files
 from scenario import gateway_is_ready
 
@@ -81,6 +81,7 @@ braid thing create app --policy all-topics
 braid thing certify app --keep-old --dir rotated
 braid thing create cam spare retired --attribute kind=camera --dir cameras
 mv cameras/cam.* .
+braid thing create sold
 braid thing create legacy --key-type rsa
 braid thing create till --password-file password
 braid thing create meter --psk-file meter.psk
@@ -99,6 +100,8 @@ DISABLED_RULE = {
 
 AUDITOR = "-i auditor -c -x 86400 -q 2"
 SHARED_FILTER = "$share/packers/shop/+/orders"
+SOLD = "-i sold -c -x 86400"
+ABORT = "--abort-failed 50% --abort-min-finished 2"
 TUNNEL = "braid tunnel open cam --service mqtt --listen 127.0.0.1:$TUNNEL_PORT"
 
 # A later version must print the same JSON keys, after the steps.
@@ -166,11 +169,17 @@ def call_iot_api(method: str, path: str, body: str = "") -> str:
     return f"python3 clients/iot_api.py $HTTP_PORT {method} {path} {shlex.quote(body)}"
 
 
+def queued_jobs(thing: str) -> str:
+    return request(thing, "jobs/get", "{}")
+
+
 def unfinished_messages() -> list[Step]:
     return [
         Step(call_iot_api("POST", "/rules/refunds", json.dumps(DISABLED_RULE)) + " >/dev/null"),
         Step(subscribe("app", "shop/till/sales", f"{AUDITOR} -E")),
         Step(subscribe("app", SHARED_FILTER, "-i packer -c -x 86400 -E")),
+        Step(subscribe("sold", "shop/sold/commands", f"{SOLD} -E")),
+        Step(publish("app", "shop/sold/commands", "-m old")),
         Step("python3 clients/qos2.py $PLAIN_PORT offer"),
         Step(publish("early", "shop/early/orders", "-m parcel")),
         # The gateway may not write its error stream, so the document waits in the backlog.
@@ -182,7 +191,9 @@ def unfinished_messages() -> list[Step]:
 def unfinished_operations() -> list[Step]:
     return [
         Step("braid job create model --thing cam --file model.bin --retries 1 --execution-timeout 1d >/dev/null"),
-        Step("braid job create reboot --things kind=door --continuous --document reboot.json >/dev/null"),
+        Step(f"braid job create reboot --things kind=door --continuous --document reboot.json {ABORT} >/dev/null"),
+        Step("braid job create wipe --thing sold --document reboot.json >/dev/null"),
+        Step(queued_jobs("sold"), [{"queuedJobs": [{"jobId": "wipe"}]}], waits=True),
         Step("cat installed || true", ["run 1 of model: weights"], waits=True),
         Step("if braid thing observe meter /3/0/9 >/dev/null; then echo observed; fi", ["observed"], waits=True),
     ]
@@ -212,6 +223,7 @@ def steps() -> list[Step]:
         *message_steps(),
         *identity_steps(),
         *operation_steps(),
+        *namesake_steps(),
         Step("braid get containers --key host-1 --raw", ["whole", "unfinished"], waits=True),
         rows(4),
         Step("braid cluster upgrade --finalize >/dev/null"),
@@ -251,6 +263,19 @@ def operation_steps() -> list[Step]:
         Step("cat installed", ["run 1 of model: weights", "run 2 of model: weights"], waits=True),
         Step("sort -u meter.requests | grep -Ev 'read|write' || true", requests, waits=True),
         Step("braid job executions reboot -o json", [{"executions": [queued]}], waits=True),
+        Step("braid job describe reboot -o json", [{"abort": {"percent": 50.0, "finished_min": 2}}]),
+    ]
+
+
+def namesake_steps() -> list[Step]:
+    """A new thing inherits neither the job nor the queued message of a deleted one."""
+    return [
+        Step(queued_jobs("sold"), [{"queuedJobs": [{"jobId": "wipe"}]}]),
+        Step("braid thing delete sold --yes >/dev/null\nrm sold.pem sold.key"),
+        Step("braid thing create sold --dir resold >/dev/null\nmv resold/sold.* ."),
+        Step(queued_jobs("sold") + " || true", [{"queuedJobs": []}], waits=True),
+        Step(publish("app", "shop/sold/settings", "-m new -r")),
+        Step(subscribe("sold", "shop/sold/settings", f"{SOLD} -C 1"), ["new"]),
     ]
 
 
