@@ -70,7 +70,18 @@ def orders(recording, positions, tmp_path_factory):
 def test_the_api_keeps_all_that_was_released(recording):
     released = set((recording / "python-api.txt").read_text().splitlines())
     assert {"braid.Producer.put(data) is at position 1", "braid.spark has the option since"} <= released
-    assert API["breaking_changes"](released, API["listing"]()) == []
+    assert API["breaking_changes"](released, API["listing"](RELEASES.parents[1])) == []
+
+
+def test_the_listing_has_the_wheels_node_and_fixtures():
+    assert {
+        "braid_server.Node(settings) is at position 0",
+        "braid_server.Node.throttle(stream) is required",
+        "braid_server.Node.endpoint",
+        "braid_server has the fixture braid_node, for a function",
+        "braid_server has the fixture braid_session_node, for a session",
+        "braid_server has the fixture braid_settings, for a session",
+    } <= API["listing"](RELEASES.parents[1])
 
 
 @pytest.mark.parametrize(

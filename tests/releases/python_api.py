@@ -1,9 +1,13 @@
-"""Lists the public API of the installed Python client, one fact a line. A later release must keep every fact."""
+"""Lists the public APIs of the installed Python client and of the wheel braid-server, one fact a line.
+
+A later release must keep every fact.
+"""
 
 import ast
 import importlib
 import inspect
 import re
+import sys
 import textwrap
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,9 +17,12 @@ import braid
 REQUIRED = " is required"
 
 
-def listing() -> set[str]:
-    lines = set(spark_facts(Path(braid.__file__).with_name("spark")))
-    for module in map(importlib.import_module, ["braid", "braid.kinesis"]):
+def listing(sources: Path) -> set[str]:
+    """It takes the wheel's package from the checkout `sources`, because building the wheel needs the programs."""
+    wheel = sources / "packaging/wheel/src"
+    sys.path.append(str(wheel))
+    lines = {*spark_facts(Path(braid.__file__).with_name("spark")), *fixture_facts(wheel / "braid_server")}
+    for module in map(importlib.import_module, ["braid", "braid.kinesis", "braid_server"]):
         for name in module.__all__:
             lines.update(facts(f"{module.__name__}.{name}", getattr(module, name)))
     return lines
@@ -41,7 +48,7 @@ def class_facts(path: str, cls: type) -> Iterator[str]:
     for base in cls.__mro__[1:]:
         if base.__name__ in braid.__all__ or issubclass(base, Exception):
             yield f"{path} extends {base.__name__}"
-    own = [base for base in cls.__mro__ if base.__module__.startswith("braid.")]
+    own = [base for base in cls.__mro__ if base.__module__.startswith(("braid.", "braid_server."))]
     for base in own:
         yield from (f"{path}.{name}" for name in attributes(base))
     for name in {name for base in own for name in vars(base)}:
@@ -50,7 +57,8 @@ def class_facts(path: str, cls: type) -> Iterator[str]:
         elif re.fullmatch(r"__(a?(enter|exit|iter|next)|await|len|getitem)__", name):
             yield f"{path}.{name}"
     # Users get all other objects from these, or from a function.
-    if cls.__name__.endswith(("Client", "Error", "Limits")):
+    is_made_by_users = path.startswith("braid.") and cls.__name__.endswith(("Client", "Error", "Limits"))
+    if is_made_by_users or path == "braid_server.Node":
         yield from argument_facts(path, cls)
 
 
@@ -86,3 +94,10 @@ def spark_facts(package: Path) -> Iterator[str]:
     yield from (f"braid.spark.{name}" for names in exported for name in ast.literal_eval(names))
     options = re.findall(r'\.(?:text|count|flag|position)\("(\w+)"', source)
     yield from (f"braid.spark has the option {name}" for name in options)
+
+
+def fixture_facts(package: Path) -> Iterator[str]:
+    """A fixture of a wider scope can't use one of a narrower scope, so the scope is a fact, too."""
+    source = (package / "pytest_plugin.py").read_text()
+    for scope, name in re.findall(r'@pytest\.fixture(?:\(scope="(\w+)"\))?\ndef (\w+)', source):
+        yield f"braid_server has the fixture {name}, for a {scope or 'function'}"

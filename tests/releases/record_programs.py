@@ -86,7 +86,7 @@ def record_python(cluster: Cluster, sources: Path, out: Path) -> None:
     # With the real clock, which pip needs.
     variables = [f"{name}={value}" for name, value in cluster.environment().items() if name.startswith("BRAID_")]
     script = Path(__file__).with_name("record_python.py")
-    subprocess.run(["env", *variables, sources / "scripts/python-run", script, out], check=True)
+    subprocess.run(["env", *variables, sources / "scripts/python-run", script, sources, out], check=True)
 
 
 def start_services(scenario: ModuleType, cluster: Cluster, program: Path) -> dict[str, str]:

@@ -1,6 +1,6 @@
 """Records the API of a release's Python client, and positions that it hands to programs and to Spark.
 
-It runs with that client, and writes to the cluster that BRAID_ENDPOINT names: record_python.py OUT
+It runs with that client, and writes to the cluster that BRAID_ENDPOINT names: record_python.py SOURCES OUT
 """
 
 import json
@@ -48,7 +48,7 @@ def positions(stream: braid.Stream) -> dict[str, object]:
 
 
 if __name__ == "__main__":
-    out = Path(sys.argv[1])
-    (out / "python-api.txt").write_text("".join(f"{line}\n" for line in sorted(python_api.listing())))
+    sources, out = map(Path, sys.argv[1:])
+    (out / "python-api.txt").write_text("".join(f"{line}\n" for line in sorted(python_api.listing(sources))))
     with braid.Client() as client:
         (out / "python-positions.json").write_text(json.dumps(positions(client.stream(STREAM))) + "\n")
