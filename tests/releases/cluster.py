@@ -176,11 +176,14 @@ class Cluster:
         return [json.loads(document) for document in result.stdout.splitlines()]
 
     def aws(self, node: int, service: str = "kinesis", key: str | None = None) -> Any:
+        return self.aws_at(self.clients[node], service, key)
+
+    def aws_at(self, address: str, service: str, key: str | None = None) -> Any:
         """A boto3 client that never retries, so that it hides no failure."""
         key_id, secret = (key or self.key).split(":")
         return boto3.client(
             service,
-            endpoint_url=f"{'https' if self.ca else 'http'}://{self.clients[node]}",
+            endpoint_url=f"{'https' if self.ca else 'http'}://{address}",
             region_name="us-east-1",
             aws_access_key_id=key_id,
             aws_secret_access_key=secret,

@@ -3,6 +3,7 @@
 import json
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from cluster import Cluster, wait_for
 from recording import (
@@ -374,7 +375,7 @@ def write_data(cluster: Cluster, program: Path, level: int) -> None:
     for line in commands(WRITES, level):
         cluster.braid(program, line)
     with recording_time():
-        create_lease_table(cluster)
+        create_lease_table(cluster.aws(1, "dynamodb"))
         create_aws_deliveries(cluster)
         create_on_demand_stream(cluster)
     wait_for("the eviction of tiered records", lambda: is_evicted("tiered") and is_evicted("vault"))
@@ -416,9 +417,8 @@ def write_inputs(cluster: Cluster) -> None:
     write_files(cluster, files)
 
 
-def create_lease_table(cluster: Cluster) -> None:
-    """With settings, and a transaction's token."""
-    tables = cluster.aws(1, "dynamodb")
+def create_lease_table(tables: Any) -> None:
+    """With settings, and a transaction's token. `tables` is a client of DynamoDB."""
     tables.create_table(
         TableName="billing",
         KeySchema=[{"AttributeName": "leaseKey", "KeyType": "HASH"}],

@@ -66,7 +66,7 @@ AGENT = {
 PREPARE = """
 mkdir logs files
 for stream in sales containers rows; do braid stream create $stream --shards 1; done
-sed -i 's/stream.STREAM/stream\\/sales/' gateway-policy.json
+sed -i 's/stream.STREAM/stream\\/sales*/' gateway-policy.json
 sed 's/braid-mqtt-errors/nothing/' gateway-policy.json >without-errors.json
 braid access user set gateway --policy without-errors.json
 braid access key create gateway >gateway.key
