@@ -1,4 +1,7 @@
-"""Where the recorder stores each feature level and format, and what it leaves out. completeness.py checks these tables."""
+"""Where the recorder stores each feature level and format, and what it leaves out.
+
+completeness.py checks all tables but the last.
+"""
 
 # The keys come from formats.py. A value is a part of a command that runs before its cluster is archived.
 STORED_BY = {
@@ -114,4 +117,14 @@ COMMANDS_LEFT_OUT = {
     "source replay": "it always refuses",
     "storage purge": "it needs a former cluster",
     "storage repair": "it needs the paths of a bucket and a backup",
+}
+
+# No check finds these, because they have no version or command of their own.
+OTHERS_LEFT_OUT = {
+    "a consumer group's start before its first commit": "core/stream/golden/ has its bytes",
+    "a dashboard's `$VARIABLE` in a URL": "console-urls.txt has only parameters with fixed names",
+    "a mirror's spec after a restore": "`mirror list` prints a lag that grows; a restart is checked in fleet/",
+    "a stream's AUTO distribution and warm throughput": "the stream `spread` has them, but no command prints them",
+    "braid_peer_bytes_total": "it needs several nodes; node/tests/it/zones.rs reads it",
+    "the values of signing and OAuth secrets": "they are stored, but only a destination could check them",
 }
