@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// Returns what the groups were told.
-    fn move_to(&mut self, to: GroupId) -> [(GroupId, ExtentCommand); 2] {
+    pub fn move_to(&mut self, to: GroupId) -> [(GroupId, ExtentCommand); 2] {
         let orders = self.begin(to);
         let open = self.seal(&orders);
         self.extents(to, open.clone()).unwrap();

@@ -21,6 +21,7 @@ mod load;
 mod manifests;
 mod metadata;
 mod migration;
+mod mirroring;
 mod mirrors;
 mod moves;
 mod name;

@@ -17,16 +17,16 @@ fn with_shards(shards: u32) -> Cluster {
 }
 
 impl Cluster {
-    fn stream(&self) -> &catalog::Stream {
+    pub fn stream(&self) -> &catalog::Stream {
         self.catalog.stream_by_id(STREAM).unwrap()
     }
 
-    fn split(&mut self, shard: u32, at_ms: u64) -> Result<(), CatalogError> {
+    pub fn split(&mut self, shard: u32, at_ms: u64) -> Result<(), CatalogError> {
         let shapes = vec![Reshape::Split { shard, at: self.stream().shards[&shard].range.middle() }];
         self.decide(CatalogCommand::BeginReshard(BeginReshard { at_ms, stream: STREAM, shapes }))
     }
 
-    fn scale(&mut self, shards: u32, at_ms: u64) -> Result<(), CatalogError> {
+    pub fn scale(&mut self, shards: u32, at_ms: u64) -> Result<(), CatalogError> {
         let command = SetShardCount {
             at_ms,
             stream: STREAM,
@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// Commits all steps. Each parent is sealed at the second of its index.
-    fn finish(&mut self) {
+    pub fn finish(&mut self) {
         while let Some(Change::Reshard(steps)) = self.catalog.change(STREAM) {
             let sealed = steps[0].parents.iter().map(|&shard| SealedParent {
                 shard,
