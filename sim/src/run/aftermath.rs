@@ -27,6 +27,9 @@ const BACKLOG_SEGMENTS: u64 = 4;
 /// The period of the jobs that upload, evict and delete objects.
 const TIERING_ROUND: Duration = Duration::from_secs(1);
 
+/// A round of healing waits a second for the nodes' reports, and then commits its decision.
+const HEALING_ROUND_MAX: Duration = Duration::from_secs(2);
+
 /// The violations of the first step that has any. Later steps would only add their consequences.
 pub(super) type Checked = Result<(), Vec<Violation>>;
 
@@ -135,6 +138,10 @@ impl Run {
             self.director.power_on(&away);
         }
         require_none(inspect::restarted(&self.world, &away).await)?;
+        if !away.is_empty() {
+            // A round that began before the restart may still evacuate the node, and a rebalance would then pass it over.
+            time::sleep(HEALING_ROUND_MAX).await;
+        }
         self.await_jobs(&Chores::default()).await
     }
 
