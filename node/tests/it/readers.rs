@@ -144,7 +144,7 @@ pub async fn until(client: &mut Client, wanted: impl Fn(&v1::ShardContents) -> b
     }
 }
 
-/// Replicas tell each other where the readers are every ten seconds. So this leader has all but certainly not done so yet.
+/// Replicas tell each other where the readers are every ten seconds. So this leader has probably not done so yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_learns_of_a_read_just_before_the_handover() {
     let mut cluster = TestCluster::start().await;
@@ -154,6 +154,8 @@ async fn the_next_leader_learns_of_a_read_just_before_the_handover() {
         client.put_record(put("s", "k", &nth.to_string())).await.unwrap();
     }
     assert_eq!(read(&mut client, "dead", 2).await, 2);
+    let is_old = |dead: &v1::ReaderLag| dead.silent_ms > 300 && dead.behind_ms > 300;
+    until(&mut client, |it| it.readers.iter().any(is_old)).await;
     let before = shards(&mut client, "s").await.remove(0);
     let handover = v1::TransferLeaderRequest { group: before.group, to_node: 1 + before.leader_node % 3 };
     let start = Instant::now();
@@ -163,6 +165,7 @@ async fn the_next_leader_learns_of_a_read_just_before_the_handover() {
         let found = contents(&mut client).await;
         if is_handed_over && !found.readers.is_empty() {
             assert_eq!(lag(&found, "dead").unread_records, 3, "{found:?}");
+            assert!(is_old(lag(&found, "dead")), "{found:?}");
             break;
         }
         assert!(start.elapsed() < BOUND, "the next leader does not know the reader: {found:?}");
