@@ -153,9 +153,15 @@ class Cluster:
 
     def working_groups(self) -> list[int]:
         """The Raft groups that take shards."""
-        groups = {group["group"] for group in self.cli.ask("cluster", "status")["groups"]}
-        retired = set(self.cli.ask("cluster", "balancer")["retired_groups"])
-        return sorted(groups - retired - {0})
+
+        def several_groups() -> list[int] | None:
+            groups = {group["group"] for group in self.cli.ask("cluster", "status")["groups"]}
+            retired = set(self.cli.ask("cluster", "balancer")["retired_groups"])
+            working = sorted(groups - retired - {0})
+            return working if len(working) > 1 else None
+
+        # An isolated node lists only its own groups.
+        return wait_for("the status lists several Raft groups", several_groups)
 
     def members(self) -> dict[int, Any]:
         return {member["node"]: member for member in self.cli.ask("node", "list")}

@@ -47,7 +47,8 @@ class Destinations:
     def histories(self) -> list[History]:
         histories = []
         for stream in self._deployment.streams:
-            histories.append(History(stream.ledger, stream_contents(stream), self._read_destinations(stream)))
+            contents = stream_contents(stream)
+            histories.append(History(stream.ledger, contents, self._read_destinations(stream, contents)))
             if stream.has_changes and self._has_new_kinds and self._plan.has("copy"):
                 histories.append(History(stream.ledger, self._table(SHOP), [self._table(WAREHOUSE)]))
         return histories
@@ -82,7 +83,7 @@ class Destinations:
             flags = ["--from", postgres.url(SHOP), "--table=public.*", "--copy-to", postgres.url(WAREHOUSE)]
             stream.owner.create("source", SHOP, "--stream", SHOP, *flags, "--password-env=PGPASSWORD")
 
-    def _read_destinations(self, stream: Stream) -> list[Destination]:
+    def _read_destinations(self, stream: Stream, contents: Destination) -> list[Destination]:
         deployment = self._deployment
         found = []
         if self._plan.has("groups"):
@@ -93,15 +94,12 @@ class Destinations:
             rows = reading.iceberg_arrivals(deployment, stream, lake(stream))
             found.append(Destination(f"{stream.label}: Iceberg", rows, is_ordered=False))
         if self._has_new_kinds and self._plan.has("alert"):
+            unread = before_first_firing(stream, contents)
             for name, arrivals in (
                 ("alert", reading.transition_arrivals(stream)),
                 ("webhook", reading.notification_arrivals(deployment, stream)),
             ):
-                found.append(
-                    Destination(
-                        f"{stream.label}: {name}", arrivals, has_transitions=True, may_lack=before_first_firing(stream)
-                    )
-                )
+                found.append(Destination(f"{stream.label}: {name}", arrivals, has_transitions=True, may_lack=unread))
         if stream.mirror_owner:
             copies = reading.stream_arrivals(stream.mirror_owner, stream)
             # The mirror has the stream's own duplicates, and no others.
@@ -126,10 +124,15 @@ def expired(stream: Stream) -> frozenset[Record]:
     return stream.ledger.sent_before(time.time() - stream.retention_s)
 
 
-def before_first_firing(stream: Stream) -> frozenset[Record]:
+def before_first_firing(stream: Stream, contents: Destination) -> frozenset[Record]:
     """A new alert takes each key for resolved. So an even record that is the first that it reads causes nothing."""
     earlier = stream.sent_before_alert
-    return earlier | {Record(record.key, record.n + 1) for record in earlier}
+    keys = {record.key for record in earlier}
+    first_read: dict[str, Record] = {}
+    for arrival in contents.arrivals:
+        if arrival.record.key in keys and arrival.record not in earlier:
+            first_read.setdefault(arrival.record.key, arrival.record)
+    return earlier | frozenset(first_read.values())
 
 
 def lake(stream: Stream) -> str:

@@ -153,7 +153,8 @@ def back_up(scene: Scene) -> None:
     scene.cluster.cli.run("backup", "create", directory, "--keep=1")
     outcome = scene.cluster.cli.attempt("backup", "verify", directory, "-o", "json")
     report = json.loads(outcome.stdout or "{}")
-    if outcome.returncode != 0 or report["erased_streams"] or report["streams_with_lost_objects"]:
+    # Release 0.2.0 has neither key.
+    if outcome.returncode != 0 or report.get("erased_streams") or report.get("streams_with_lost_objects"):
         deployment.violations.append(Violation("corrupt", "a backup", describe(outcome)))
 
 
