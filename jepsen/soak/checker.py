@@ -13,12 +13,23 @@ from .history import Arrival, Destination, History, Record, Violation
 # A violation names this many of its records.
 EXAMPLES = 5
 
+# Where records may come again, a restart repeats a few of them. A reader that forgets its position repeats far more.
+REPEATED_SHARE_MAX = 0.05
+REPEATS_ALWAYS_ALLOWED = 200
+
 
 def check(history: History) -> list[Violation]:
     violations = check_origin(history)
     for destination in history.destinations:
         violations += check_destination(history, destination)
     return violations
+
+
+def check_without_waiting(history: History) -> list[Violation]:
+    """The violations that no lag explains. They count even if the next read is right."""
+    lasting = [found for found in check(history) if found.kind in ("duplicated", "reordered", "misplaced")]
+    origin = replace(history.origin, may_lack=history.origin.may_lack | history.ledger.stored_later)
+    return lasting + [found for found in check_origin(replace(history, origin=origin)) if found.kind == "lost"]
 
 
 def check_origin(history: History) -> list[Violation]:
@@ -63,6 +74,9 @@ def compare(expected: list[Record], destination: Destination) -> list[Violation]
     violations = summarize("lost", destination, lost)
     violations += summarize("duplicated", destination, duplicated)
     violations += summarize("invented", destination, invented)
+    repeats = arrived.total() - len(arrived)
+    if repeats > max(REPEATS_ALWAYS_ALLOWED, arrived.total() * REPEATED_SHARE_MAX):
+        violations.append(Violation("duplicated", destination.name, f"{repeats} of {arrived.total()} are repeats"))
     if destination.is_ordered:
         violations += summarize("reordered", destination, overtaken(expected, destination.arrivals))
     if not wanted.keys() - destination.may_lack:

@@ -45,6 +45,8 @@ class Ledger:
         self.acknowledged: set[Record] = set()
         # These were written without deduplication.
         self.at_least_once: set[Record] = set()
+        # The agent or a source stores these some time after they were acknowledged.
+        self.stored_later: set[Record] = set()
         self._counts: dict[str, int] = {}
         self._lock = threading.Lock()
 

@@ -179,12 +179,13 @@ class Run:
             self._expect(writer.name, len(records), "records were acknowledged")
 
     def _settled_histories(self) -> list[History]:
-        """Reads all destinations until they have caught up, or the bound has passed."""
+        """Reads all destinations until they have caught up, one is wrong, or the bound has passed."""
         deadline = time.monotonic() + BOUND_S
         while True:
             histories = self._destinations.histories()
             violations = [violation for history in histories for violation in checker.check(history)]
-            if not violations or time.monotonic() > deadline:
+            is_final = any(map(checker.check_without_waiting, histories))
+            if not violations or is_final or time.monotonic() > deadline:
                 return histories
             log(f"waiting for {', '.join(sorted({f'{found.place} ({found.kind})' for found in violations}))}")
             time.sleep(5)

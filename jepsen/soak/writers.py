@@ -224,6 +224,7 @@ class AgentWriter(Writer):
         self.deployment.add_service("agent", self.stream.owner, ["agent", "--config", self._config]).start()
 
     def write(self, records: list[Record]) -> None:
+        self.ledger.stored_later.update(records)
         write_lines(self._log, records)
         self.ledger.acknowledged.update(records)
         self._lines += len(records)
@@ -267,6 +268,7 @@ class PostgresWriter(Writer):
         wait_for("the source runs", lambda: owner.ask("source", "describe", "latest")["state"] == "running")
 
     def write(self, records: list[Record]) -> None:
+        self.ledger.stored_later.update(records)
         rows = ", ".join(f"('{record.key}', {record.n}, '{record.text}')" for record in records)
         transaction = f"""
             BEGIN;
