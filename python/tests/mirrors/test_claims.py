@@ -8,6 +8,7 @@ import time
 from cluster import BOUND_S, wait_for
 from counting import stored, write
 from links import Link
+from manual import ROOT
 from sites import Site, count, wait_until_mirrored
 
 
@@ -20,6 +21,21 @@ def test_a_planned_promotion_takes_a_stream_that_was_just_created(first, second)
     assert count(second.stream("shop-2")) == 100
     assert first.json("stream", "describe", "shop-2")["read_only"]
     assert "No mirror updates 2 read-only streams" in first.run("doctor")
+
+
+def test_the_doctor_takes_no_copy_for_abandoned_because_its_key_is_denied_the_mirror(tmp_path, first, orders):
+    policy = (ROOT / "packaging/console-policy.json").read_text()
+    with Site(tmp_path / "b", secured=True) as second:
+        second.start_worker()
+        second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders")
+        wait_for("the mirror is complete", lambda: second.status("dr")["complete_ms"])
+        second.run("mirror", "pause", "dr")
+
+        seen = second.attempt("doctor", key_file=second.create_key("viewer", policy)).stdout
+        assert "Mirror dr" in seen and "No mirror updates" not in seen and "braid:List" not in seen
+        denied = second.create_key("denied", policy.replace('"braid:ListMirrors",', ""))
+        seen = second.attempt("doctor", key_file=denied).stdout
+        assert "braid:ListMirrors" in seen and "No mirror updates" not in seen
 
 
 def test_a_planned_promotion_changes_nothing_while_a_copy_has_no_source(first, second):

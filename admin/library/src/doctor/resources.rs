@@ -65,8 +65,11 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     for mirror in &mirrors {
         findings.extend(super::mirrors::examine(client, mirror, deadline).await);
     }
-    findings.extend(super::mirrors::examine_leftovers(client, &mirrors, deadline).await);
-    findings.extend(unlisted);
+    match unlisted {
+        Some(finding) => findings.push(finding),
+        // Only a complete list shows that a copy has no mirror.
+        None => findings.extend(super::mirrors::examine_leftovers(client, &mirrors, deadline).await),
+    }
     findings
 }
 
