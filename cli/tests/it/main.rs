@@ -4,6 +4,7 @@
 
 mod agent;
 mod backup;
+mod chart;
 mod check;
 mod copies;
 mod devices;
