@@ -56,9 +56,14 @@ impl MirrorStatus {
         };
         let names =
             Vec::from_iter(client.list_streams().await?.into_iter().map(|stream| stream.name).filter(is_selected));
+        let promotion = spec.promotion.as_ref();
         let role = |name: String| async move {
             let found = Site::new(client, &name).find().await.map_err(|error| Error::Failed(error.to_string()))?;
-            Ok::<_, Error>(found.filter(|found| !found.is_managed).map(|found| (name, StreamRole::new(&found))))
+            let local = name.rsplit('/').next().unwrap_or_default();
+            let is_in_promotion = promotion.is_some_and(|promotion| promotion.terms.contains_key(local));
+            // A resource's own error stream counts only as a copy, which it becomes on the way back from another site.
+            let found = found.filter(|found| !found.is_managed || found.mirror.is_some() || is_in_promotion);
+            Ok::<_, Error>(found.map(|found| (name, StreamRole::new(&found))))
         };
         let roles = stream::iter(Vec::from_iter(names.into_iter().map(role))).buffered(DESCRIBED_AT_ONCE);
         let streams = roles.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();

@@ -65,6 +65,21 @@ def test_a_pattern_switches_a_direct_put_stream_and_back_but_no_error_or_lease_s
     assert sorted(stored(first.stream("shop.errors"))) == [0, 1, 2]
 
 
+@pytest.mark.parametrize("way_back", [("--stream", "orders", "--stream", "orders.lake.errors"), ("--stream", "*")])
+def test_a_named_error_stream_switches_and_back(first, second, orders, way_back):
+    first.start_worker()
+    first.run("delivery", "create", "lake", "--stream", "orders", "--to", (first.directory / "lake").as_uri())
+    names = ["orders", "orders.lake.errors"]
+    named = ("--stream", names[0], "--stream", names[1])
+    for site, source, mirror, streams in ((second, first, "dr", named), (first, second, "back", way_back)):
+        site.run("mirror", "create", mirror, "--from", source.endpoints[0], *streams)
+        site.run("mirror", "promote", mirror)
+        status = site.status(mirror)
+        assert status["streams"] == [{"name": name, "role": "writable"} for name in names]
+        assert status["state"] == "promoted"
+        assert "mirror" in source.refused("put", "orders.lake.errors", "x")
+
+
 @pytest.mark.parametrize(("flags", "way_back"), [((), "without a copy"), (("--prefix", "eu."), "copies them afresh")])
 def test_a_switch_promises_a_way_back_without_a_copy_only_without_a_prefix(first, second, orders, flags, way_back):
     second.run("mirror", "create", "dr", "--from", first.endpoints[0], "--stream", "orders", *flags)
