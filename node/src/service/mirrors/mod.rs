@@ -22,6 +22,8 @@ use braid_stream::mirror::calls::{
 };
 use braid_stream::mirror::{Identity, MirrorCommand};
 use braid_stream::name::StreamName;
+use braid_stream::producer::Inherited;
+use braid_stream::producer::pieces::PIECE_ENTRIES;
 use braid_stream::{CatalogCommand, Level};
 use futures_util::future::try_join_all;
 
@@ -161,6 +163,7 @@ impl Mirrors {
                 self.ask(call, home(routes, skip.shard)?, routes, part).await.map(drop)
             }
             WriteCall::Producers(producers) => {
+                check_piece(&producers)?;
                 let part = MirrorPart::Change(MirrorCommand::AdoptProducers(stream, producers));
                 let open = routes.map.routes().iter().map(|route| (route.group, part.clone()));
                 self.ask_all(call, routes, BTreeMap::from_iter(open)).await.map(drop)
@@ -341,6 +344,15 @@ fn check_complete(steps: &[MirroredStep], ends: &BTreeMap<u32, ShardEnd>) -> Res
     Ok(())
 }
 
+/// A group with room for one more producer adopts all of a command's. So a command has at most one piece, as a source sends it.
+fn check_piece(producers: &[Inherited]) -> Result<(), Error> {
+    let entries: usize = producers.iter().map(|producer| 1 + producer.areas.len()).sum();
+    if entries > PIECE_ENTRIES {
+        return Err(Error::invalid("producers", format!("they have {entries} entries; the limit is {PIECE_ENTRIES}")));
+    }
+    Ok(())
+}
+
 fn home(routes: &StreamRoutes, index: u32) -> Result<GroupId, Error> {
     routes.stream.shards.get(&index).map(|shard| shard.group).ok_or_else(|| no_shard(routes, index))
 }
@@ -356,4 +368,21 @@ fn by_home<T>(routes: &StreamRoutes, items: Vec<(u32, T)>) -> Result<BTreeMap<Gr
 
 fn namesake(name: &StreamName) -> Error {
     Error::new(Reason::StreamNotFound, format!("stream {name} was deleted, created again or restored"))
+}
+
+#[cfg(test)]
+mod tests {
+    use braid_stream::name::ProducerName;
+    use braid_stream::producer::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_call_adopts_at_most_one_piece_of_producers() {
+        let producer = ProducerName::parse("billing").unwrap();
+        let inherited = Inherited { producer, epoch: Epoch(1), last_ms: 0, areas: Vec::new() };
+        let producers = vec![inherited; PIECE_ENTRIES + 1];
+        assert_eq!(check_piece(&producers[1..]), Ok(()));
+        assert_eq!(check_piece(&producers).unwrap_err().reason, Reason::Invalid);
+    }
 }
