@@ -110,13 +110,17 @@ async fn set_cost(
 ) -> Result<(), Refusal> {
     let names = [format!("{thing}/"), format!("{thing}/{topic}")];
     for _ in 0..ATTEMPTS_MAX {
-        let found = gateway.table().get_many::<Usage>(&names).await?.readable;
-        let [sum, own] = names.each_ref().map(|name| found.iter().find(|stored| stored.name == *name));
+        let found = gateway.table().get_many::<Usage>(&names).await?;
+        let [sum, own] = names.each_ref().map(|name| found.readable.iter().find(|stored| stored.name == *name));
         let old = own.map_or(0, |own| own.document.bytes);
         let others = sum.map(|sum| sum.document).unwrap_or_default().minus(old);
         let new = decide(old, others)?;
         if new == old {
             return Ok(());
+        }
+        // An unreadable item stays as it is, and a write would conflict with it for ever. A cost may stay too high, but not too low.
+        if let Some(unreadable) = found.unreadable.first() {
+            return if new < old { Ok(()) } else { Err(Refusal::Failed(unreadable.to_string())) };
         }
         let cost = if new > 0 {
             Write::put(&names[1], &Usage::default().plus(new))
@@ -142,7 +146,7 @@ async fn recount(gateway: &Gateway, thing: &str) -> Result<(), Refusal> {
     if !table.update(&prefix, begin).await? {
         return Ok(());
     }
-    let mut costs = table.list::<Usage>(&prefix).await?;
+    let mut costs = table.list_each::<Usage>(&prefix).await?.readable;
     costs.retain(|cost| cost.name != prefix);
     for costs in costs.chunks(BATCH_MAX) {
         let names = Vec::from_iter(costs.iter().map(|cost| name(&cost.name[prefix.len()..])));

@@ -211,12 +211,34 @@ class BadItems(unittest.TestCase):
             sent = [device.client.publish("tele/stuck/n", json.dumps({"n": n}), 2, retain=n == 1) for n in (1, 2)]
             return [device.wait(message.mid) for message in sent]
 
-        # Each attempt to count the retained message conflicts with this unreadable sum, until the gateway gives up.
-        put("retained-cost", "stuck/", "unreadable")
+        # Each attempt to count the retained message conflicts with this sum's tag, until the gateway gives up.
+        put("retained-cost", "stuck/", {"bytes": 0, "messages": 0, "recounted_s": 0}, t={"N": "0"})
         self.assertEqual(publish_both(), [None, None])
         table.delete_item(TableName=STORE, Key=key("retained-cost", "stuck/"))
         self.assertEqual(publish_both(), ["Success"] * 2)
         self.assertEqual([record["n"] for record in fleet.records("open") if record["id"] == "stuck"], [1, 2])
+
+    def test_an_unreadable_cost_sets_a_retained_message_aside(self) -> None:
+        run("braid thing create miser --policy all-topics")
+        app = self.device("app", "costs/#")
+        miser = self.device("miser")
+        self.assertEqual([miser.publish("costs/old", "0", retain=True), app.next().payload], ["Success", b"0"])
+        for item, topic in ("miser/costs/own", "costs/own"), ("miser/", "costs/sum"):
+            put("retained-cost", item, "unreadable")
+            self.assertEqual(miser.publish(topic, topic, retain=True), "Success")
+            self.assertEqual(app.next().topic, topic)
+            (error,) = [error for error in errors() if error["topic"] == topic]
+            self.assertEqual(payloads([error]), [topic.encode()])
+            self.assertIn(f'read the retained-cost "{item}"', error["failures"][0]["errorMessage"])
+            self.assertEqual(get("retained-cost", item)[0], "unreadable")
+
+        # Neither a message that is counted already nor its removal needs the sum.
+        for payload in "1", "":
+            self.assertEqual(miser.publish("costs/old", payload, retain=True), "Success")
+        self.assertNotIn("costs/old", [error["topic"] for error in errors()])
+        run("braid thing delete miser")
+        for item in "miser/costs/own", "miser/":
+            self.assertNotIn("Item", table.get_item(TableName=STORE, Key=key("retained-cost", item)))
 
     def test_items_of_a_later_version_fail_alone(self):
         run("braid thing create alien ruled")

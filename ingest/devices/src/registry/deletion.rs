@@ -52,10 +52,12 @@ impl Registry {
     }
 
     async fn delete_retained(&self, thing: &str) -> Result<(), TableError> {
-        let usage = self.table.list::<Usage>(&format!("{thing}/")).await?;
-        let topics = usage.iter().map(|usage| &usage.name[thing.len() + 1..]).filter(|topic| !topic.is_empty());
+        let usage = self.table.list_each::<Usage>(&format!("{thing}/")).await?;
+        let mut names = Vec::from_iter(usage.readable.into_iter().map(|usage| usage.name));
+        names.extend(usage.unreadable.into_iter().map(|usage| usage.name));
+        let topics = names.iter().map(|name| &name[thing.len() + 1..]).filter(|topic| !topic.is_empty());
         let messages = Vec::from_iter(topics.map(|topic| Write::delete(retained::KIND, &retained::name(topic))));
-        let costs = Vec::from_iter(usage.iter().map(|usage| Write::delete(Usage::KIND, &usage.name)));
+        let costs = Vec::from_iter(names.iter().map(|name| Write::delete(Usage::KIND, name)));
         self.table.write_many(messages).await?;
         self.table.write_many(costs).await
     }
