@@ -63,8 +63,8 @@ pub struct Definition {
 pub struct Tracked {
     /// The source's uid.
     pub source: String,
-    /// Identifies the database cluster, since another one uses the same oids and ids for other things. Empty until the source has
-    /// moved from its first cluster.
+    /// Changes with each move to another cluster or to a restored dump, which may use the same oids and ids for other things.
+    /// Empty until the first move.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub system_id: String,
     /// A table that replaces another of its name has another oid, and unrelated ids.

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from cluster import BOUND_S, wait_for
 from copies import column_types, copy_database, events, expect, expect_equal, expect_waiting, move_by_dump
-from servers import Database, Server
+from servers import Database, Server, tool
 
 DAYS = """
     CREATE TABLE days (id int PRIMARY KEY, pin text) PARTITION BY LIST (id); CREATE TABLE rest PARTITION OF days DEFAULT;
@@ -161,6 +161,31 @@ def test_a_restored_dump_is_matched_by_names(cli, stream, twins, warehouse):
     cli("source", "update", "shop", "--unset=exclude-column", *exclusions)
     new("UPDATE wallets SET owner = 'Bo'")
     expect(lambda: warehouse.rows("wallets"), ["(1,Bo)"])
+    assert "hush" not in json.dumps(events(stream, 1))
+
+
+def test_a_dump_that_is_restored_on_a_clone_is_matched_by_names(cli, stream, other_server, warehouse):
+    """A standby of the empty server has its system id, and gives out the same oids."""
+    shop = other_server
+    shop.server.command("start-standby", "stop-standby")
+    shop("""CREATE TABLE orders (id int, legacy int, total int, tax int);
+        CREATE TABLE wallets (id int, legacy int, pin text, owner text);
+        ALTER TABLE orders DROP legacy, ADD PRIMARY KEY (id); ALTER TABLE wallets DROP legacy, ADD PRIMARY KEY (id);
+        INSERT INTO orders VALUES (1, 100, 19); INSERT INTO wallets VALUES (1, 'hush', 'Ann')""")
+    copy_database(cli, shop, stream, warehouse, "--exclude-column=wallets.pin")
+    expect_equal(shop, warehouse, "orders")
+    warehouse("CREATE VIEW revenue AS SELECT total FROM orders")
+    shop("ALTER TABLE wallets RENAME pin TO code")
+    identity = "SELECT system_identifier, 'orders'::regclass::oid, 'wallets'::regclass::oid FROM pg_control_system()"
+    before = shop(identity)
+    dump = subprocess.check_output([tool("postgres") / "pg_dump", shop.url], text=True)
+    shop.server.command("promote")
+    shop(f"{dump} UPDATE public.orders SET total = 200")
+    assert shop(identity) == before
+    cli("source", "resolve", "shop", "--reload")
+    expect_equal(shop, warehouse, "orders")
+    assert warehouse.rows("revenue") == ["(200)"]
+    expect_waiting(cli, "source", "shop", "public.wallets has no column")
     assert "hush" not in json.dumps(events(stream, 1))
 
 

@@ -157,12 +157,8 @@ impl<'a> Capture<'a> {
         self.read_catalog().await?;
         self.check(&publication)?;
         let is_decided = runner.newest_decision() > self.output.front.resolved_version;
-        if is_decided {
-            // The slot still has whatever an altered publication has let through.
-            self.output.front.publication_xmin = publication.xmin;
-        }
-        match self.verify(&publication).await {
-            Err(VerifyError::ChangesLost(reason)) if is_decided => self.remove_slot(reason).await?,
+        match self.verify(&publication, is_decided).await {
+            Err(VerifyError::ChangesLost(reason)) if is_decided => self.remove_slot(reason, &publication).await?,
             verified => verified?,
         }
         if publication.oid == 0 && runner.spec.publication.is_empty() {
@@ -202,7 +198,7 @@ impl<'a> Capture<'a> {
         if problems.is_empty() { Ok(()) } else { Err(Stall(problems.join("; "))) }
     }
 
-    async fn verify(&mut self, publication: &Publication) -> Result<(), VerifyError> {
+    async fn verify(&mut self, publication: &Publication, is_decided: bool) -> Result<(), VerifyError> {
         if self.output.front.lsn == 0 {
             return Ok(());
         }
@@ -210,6 +206,10 @@ impl<'a> Capture<'a> {
         self.measure().await?;
         self.output.drain().await?;
         let slot = Slot::verify(&mut replication, &self.runner.slot, &mut self.output.front).await?;
+        if is_decided {
+            // The slot still has whatever an altered publication has let through.
+            self.output.front.publication_xmin = publication.xmin;
+        }
         self.verify_publication(publication)?;
         changes::verify_last_commit(self, replication, &slot).await
     }
@@ -219,8 +219,14 @@ impl<'a> Capture<'a> {
         if is_same { Ok(()) } else { Err(VerifyError::ChangesLost("the publication was dropped or altered".into())) }
     }
 
-    async fn remove_slot(&mut self, reason: String) -> Result<(), Stall> {
+    async fn remove_slot(&mut self, reason: String, publication: &Publication) -> Result<(), Stall> {
         warn!("as an operator has decided, the slot is replaced: {}", lost(reason));
+        // Servers that were made from one image share their system id, and often their databases' oids. But a restored dump has
+        // neither the slot nor the publication's row, whereas a standby or a physical backup has that row.
+        let has_slot = Slot::read(&mut self.sql, &self.runner.slot).await?.is_some();
+        if !has_slot && self.verify_publication(publication).is_err() {
+            self.note_move();
+        }
         Slot::evict(&mut self.sql, &self.runner.slot).await?;
         Slot::remove(&mut self.sql, &self.runner.slot).await?;
         let SourceProgress {
@@ -232,7 +238,7 @@ impl<'a> Capture<'a> {
             verification,
             excluded_aliases,
             system_id,
-            has_moved,
+            moves,
             ..
         } = std::mem::take(&mut self.output.front);
         self.output.front = SourceProgress {
@@ -244,25 +250,29 @@ impl<'a> Capture<'a> {
             verification,
             excluded_aliases,
             system_id,
-            has_moved,
+            moves,
             ..Default::default()
         };
         self.output.drain().await
     }
 
-    /// Another cluster may have given the same oids to other tables, and a restored dump has renumbered its columns. So there, each
-    /// table counts as a replacement of its namesake.
     async fn identify_system(&mut self) -> Result<(), Stall> {
         let mut replication = self.runner.connect(Mode::Replication).await?;
         let System { id, timeline, .. } = System::identify(&mut replication).await?;
-        let front = &mut self.output.front;
-        if !front.system_id.is_empty() && front.system_id != id {
-            front.has_moved = true;
-            front.tables.iter_mut().for_each(|entry| entry.oid = UNBOUND);
+        if !self.output.front.system_id.is_empty() && self.output.front.system_id != id {
+            self.note_move();
         }
-        front.system_id = id;
-        front.timeline = timeline;
+        self.output.front.system_id = id;
+        self.output.front.timeline = timeline;
         Ok(())
+    }
+
+    /// Another server may have given the same oids to other tables, and a restored dump has renumbered its columns. So after a move,
+    /// each table counts as a replacement of its namesake.
+    fn note_move(&mut self) {
+        let front = &mut self.output.front;
+        front.moves += 1;
+        front.tables.iter_mut().for_each(|entry| entry.oid = UNBOUND);
     }
 
     /// Whether the stream has records, and no other source writes one of these tables there. A copy may then have rows from a

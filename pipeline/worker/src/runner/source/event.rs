@@ -225,7 +225,7 @@ impl Relation {
 fn track(capture: &Capture<'_>, oid: u32, columns: &[Column], key_order: &[u32]) -> Tracked {
     let source: &str = &capture.runner.candidate.context.uid;
     let front = &capture.output.front;
-    let system_id = if front.has_moved { front.system_id.clone() } else { String::new() };
+    let system_id = if front.moves > 0 { format!("{}.{}", front.system_id, front.moves) } else { String::new() };
     let mut tracked = Tracked { source: source.into(), system_id, oid, ..Tracked::default() };
     let has_ids = columns.iter().all(|column| column.id != 0) && columns.iter().any(|column| column.is_key);
     if !has_ids {
