@@ -188,6 +188,22 @@ def test_a_table_whose_key_has_a_nondeterministic_collation_is_not_taken_over(cl
     expect_equal(shop, warehouse, "logins")
 
 
+def test_a_table_stops_when_its_key_gets_a_nondeterministic_collation(cli, stream, shop, warehouse):
+    logins = '"Log ins"'
+    shop(f"{SHOP} CREATE TABLE {logins} (name text PRIMARY KEY); INSERT INTO {logins} VALUES ('Ann')")
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, logins)
+    warehouse(f"""CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        ALTER TABLE {logins} ALTER name TYPE text COLLATE caseless""")
+    shop(f"UPDATE {logins} SET name = 'ann'; INSERT INTO users VALUES (3, 'Cy')")
+    expect_waiting(cli, "delivery", "shop-copy", "has a nondeterministic collation")
+    expect_equal(shop, warehouse, "users")
+    assert warehouse.rows(logins) == ["(Ann)"]
+    warehouse(f'ALTER TABLE {logins} ALTER name TYPE text COLLATE "default"')
+    cli("source", "resolve", "shop", "--reload", f"--table={logins}")
+    expect_equal(shop, warehouse, logins)
+
+
 @pytest.mark.parametrize(
     ("statement", "reason"),
     [

@@ -12,11 +12,6 @@ const RELATION: &str = "
     SELECT nspname::text, relhastriggers FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
     WHERE pg_class.oid = to_regclass($1)";
 
-/// Such a column takes different texts as equal, such as `Ann` and `ann`.
-pub const NONDETERMINISTIC_COLUMNS: &str = "
-    SELECT attname::text FROM pg_attribute JOIN pg_collation ON oid = attcollation
-    WHERE attrelid = to_regclass($1) AND NOT collisdeterministic";
-
 /// Follows each column's type through domains and arrays to its base type.
 const COLUMNS: &str = "
     WITH RECURSIVE resolved AS (

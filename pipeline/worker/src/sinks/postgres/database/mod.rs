@@ -55,6 +55,13 @@ const SETTINGS: &str = "
     DO $$ BEGIN PERFORM set_config('session_replication_role', 'replica', true);
         EXCEPTION WHEN insufficient_privilege THEN NULL; END $$;
     SET LOCAL idle_in_transaction_session_timeout = '25s'; SET LOCAL jit = off";
+/// Of the given tables, the key columns that take different texts as equal, such as `Ann` and `ann`.
+const NONDETERMINISTIC_KEYS: &str = "
+    SELECT name, attname::text FROM unnest($1) AS name
+        JOIN pg_constraint ON conrelid = to_regclass(name) AND contype = 'p'
+        JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+        JOIN pg_collation ON pg_collation.oid = attcollation
+    WHERE NOT collisdeterministic";
 const UNIDENTIFIED: &str = "the source could not tell the columns of a change";
 const OUTDATED: &str = "the source sends changes without a snapshot";
 const HOLE: &str = "records have expired, or were lost, before the copy read them";
@@ -111,6 +118,7 @@ impl DatabaseCopy {
             follow(&editor, session, &mut state, events).await?;
             states.insert(name, state);
         }
+        check_collations(session, &mut states).await?;
         let plan = |table: &TableName, inserts| {
             let editor = Editor::new(self, session, table);
             let name = table.to_string();
@@ -203,6 +211,25 @@ async fn follow(editor: &Editor<'_>, session: &Session, state: &mut TableState, 
         versions.dedup_by(|left, right| Arc::ptr_eq(left, right));
         versions.retain(|version| version.phase != Phase::Dropped);
         state.problem = versions.iter().find_map(|version| target.conflict_with(&version.layout));
+    }
+    Ok(())
+}
+
+/// Stops the tables whose key has a nondeterministic collation. The delete of such a key's old spelling may come after the insert of
+/// its new one, and would remove that row. A user may alter a table at any time, so each batch checks its own.
+async fn check_collations(session: &Session, states: &mut BTreeMap<String, TableState>) -> Result<(), Stall> {
+    let mut names: Vec<String> = Vec::new();
+    for (name, state) in states.iter() {
+        if state.live.is_some() && state.problem.is_none() {
+            names.push(name.clone());
+        }
+    }
+    let rows = session.call(session.client().query_typed(NONDETERMINISTIC_KEYS, &[(&names, Type::TEXT_ARRAY)])).await?;
+    for row in rows {
+        let name: &str = row.get(0);
+        let column: &str = row.get(1);
+        let state = states.get_mut(name).expect("the query returns only the given names");
+        state.problem = Some(format!("its key {column:?} has a nondeterministic collation: use another, or citext"));
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use super::state::{States, TableState};
 use super::{DatabaseCopy, SCHEMA};
 use crate::sinks::postgres::locks::hash;
 use crate::sinks::postgres::pool::{LOCK_TIMEOUT, Session};
-use crate::sinks::postgres::table::{NONDETERMINISTIC_COLUMNS, quote};
+use crate::sinks::postgres::table::quote;
 use crate::sinks::requests::excerpt;
 use crate::stall::Stall;
 
@@ -263,13 +263,6 @@ impl<'a> Editor<'a> {
                 "the destination has this table already, without the primary key ({})",
                 wanted.key_names()
             ));
-        }
-        // The delete of a key's old spelling may come after the insert of its new one, and would remove that row.
-        for row in self.session.query(NONDETERMINISTIC_COLUMNS, &[&self.live]).await? {
-            let name: &str = row.get(0);
-            if found.columns.iter().any(|column| column.name == name && found.key.contains(&column.id)) {
-                return stop(&format!("its key {name:?} has a nondeterministic collation: use another, or citext"));
-            }
         }
         self.migrate(&self.live, &found, wanted).await
     }

@@ -23,7 +23,7 @@ use super::copy::{blames_line, isolate, reject};
 use super::locks::{hash, lock_key};
 use super::pool::Session;
 use super::sink::PostgresSink;
-use super::table::{NONDETERMINISTIC_COLUMNS, Table, quote};
+use super::table::{Table, quote};
 use crate::batch::{Rejection, Row};
 use crate::change::Operation;
 use crate::stall::Stall;
@@ -33,6 +33,10 @@ pub const VERSION_COLUMNS: &str =
     r#"delivery text, key text, version text COLLATE "C" NOT NULL, older_columns text, PRIMARY KEY (delivery, key)"#;
 /// A frozen worker holds up all shards, so it gets less time than they wait for the lock. JIT costs more than these statements.
 const SETTINGS: &str = "SET LOCAL idle_in_transaction_session_timeout = '25s'; SET LOCAL jit = off";
+/// Such a column takes different texts as equal, such as `Ann` and `ann`.
+const NONDETERMINISTIC_COLUMNS: &str = "
+    SELECT attname::text FROM pg_attribute JOIN pg_collation ON oid = attcollation
+    WHERE attrelid = to_regclass($1) AND NOT collisdeterministic";
 const MISSING_ROW: &str = "the change lacks an unchanged large value, and the table has no row to keep it from";
 
 pub struct Upserter<'a> {
