@@ -39,7 +39,7 @@ def upgrade(scene: Scene) -> None:
                 process.stop()
                 process.program = program
                 process.start()
-    verify_replicas(scene)
+    compare_replicas(deployment)
     cluster.cli.run("cluster", "upgrade", "--finalize")
     log(f"    the cluster has feature level {cluster.cli.ask('cluster', 'upgrade')['feature_level']}")
     for stream in deployment.streams:
@@ -159,23 +159,13 @@ def back_up(scene: Scene) -> None:
 
 
 def verify_replicas(scene: Scene) -> None:
-    compare_replicas(scene.deployment)
+    """Runs once: a comparison can last longer than the pauses between faults, so it may never reach all replicas."""
+    _has_compared_all(scene.deployment)
 
 
 def compare_replicas(deployment: Deployment) -> None:
-    """Repeats `cluster verify` until it has reached all replicas. No fault of the soak corrupts one."""
-
-    def has_compared_all() -> bool:
-        outcome = deployment.main.cli.attempt("cluster", "verify", "-o", "json")
-        if not outcome.stdout:
-            return False
-        results = {finding["result"] for finding in json.loads(outcome.stdout)["findings"]}
-        if results - {"unchecked"}:
-            deployment.violations.append(Violation("corrupt", "the replicas", describe(outcome)))
-            return True
-        return outcome.returncode == 0
-
-    wait_for("all replicas are compared", has_compared_all, every_s=5)
+    """Repeats `cluster verify` until it has reached all replicas. The nemesis must leave the nodes alone meanwhile."""
+    wait_for("all replicas are compared", partial(_has_compared_all, deployment), every_s=5)
 
 
 def rotate_worker_key(scene: Scene) -> None:
@@ -190,6 +180,18 @@ def rotate_worker_key(scene: Scene) -> None:
     cluster.cli.run(
         "access", "key", "delete", old_id, is_done=lambda: old_id not in cluster.cli.run("access", "user", "list")
     )
+
+
+def _has_compared_all(deployment: Deployment) -> bool:
+    """A replica that differs is a violation, since no fault of the soak corrupts one."""
+    outcome = deployment.main.cli.attempt("cluster", "verify", "-o", "json")
+    if not outcome.stdout:
+        return False
+    results = {finding["result"] for finding in json.loads(outcome.stdout)["findings"]}
+    if results - {"unchecked"}:
+        deployment.violations.append(Violation("corrupt", "the replicas", describe(outcome)))
+        return True
+    return outcome.returncode == 0
 
 
 def _restart(scene: Scene, node: Node) -> None:
