@@ -202,7 +202,12 @@ impl Caller {
                 // The key's user may do other things.
                 Err(failure) if failure.reason == Reason::PermissionDenied => return Ok(()),
                 // Somebody is there. It may answer later.
-                Err(_) => return self.call(Repeat::Read, NodeStatusRequest {}, ask).await.map(drop),
+                Err(_) => {
+                    return match self.call(Repeat::Read, NodeStatusRequest {}, ask).await {
+                        Err(error) if error.reason() != Some(Reason::PermissionDenied) => Err(error),
+                        _ => Ok(()),
+                    };
+                }
             }
         }
         let last = last.expect("a client has an address");

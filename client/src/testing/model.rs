@@ -77,6 +77,8 @@ pub struct State {
     pub locked_out: Option<(Code, Reason)>,
     /// How many shards the next ListShards calls return, as if nodes were behind.
     pub listed: VecDeque<usize>,
+    /// Why the next NodeStatus calls are refused.
+    pub status_refusals: VecDeque<Reason>,
     /// DescribeStream and ListShards never get a response, as from a stopped process.
     pub silent: bool,
     /// The next CreateStream call creates the stream, but never gets a response.

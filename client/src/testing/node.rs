@@ -126,6 +126,9 @@ impl Braid for FakeNode {
     }
 
     async fn node_status(&self, _: Request<v1::NodeStatusRequest>) -> Answer<v1::NodeStatusResponse> {
+        if let Some(reason) = self.shared.state().status_refusals.pop_front() {
+            return Err(refuse(reason, "the fake cluster keeps its status to itself"));
+        }
         let client_address = self.shared.state().addresses[self.node].clone();
         let node_id = node_id(self.node);
         Ok(Response::new(v1::NodeStatusResponse { node_id, ready: true, client_address, ..Default::default() }))

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use braid_client::{
     Client, ClientOptions, ConsumerOptions, ErrorKind, ProducerOptions, PutRecord, Reason, StreamSettings,
 };
+use braid_proto::v1::ErrorReason;
 use tokio::net::TcpListener;
 
 use crate::fake::{Cluster, Fault, STREAM};
@@ -199,6 +200,14 @@ async fn connecting_fails_at_once_where_nobody_listens() {
     let cluster = Cluster::start(1, 1, 1).await;
     nobody.extend(cluster.addresses());
     soon(Client::builder().endpoints(&nobody.join(", ")).connect()).await.unwrap();
+}
+
+#[tokio::test]
+async fn connecting_needs_no_right_also_if_the_first_node_is_busy() {
+    let cluster = Cluster::start(1, 1, 1).await;
+    cluster.state().status_refusals.extend([ErrorReason::Overloaded, ErrorReason::PermissionDenied]);
+    soon(Client::builder().endpoints(&cluster.addresses()[0]).connect()).await.unwrap();
+    assert!(cluster.state().status_refusals.is_empty());
 }
 
 #[tokio::test]
