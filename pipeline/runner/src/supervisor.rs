@@ -40,7 +40,7 @@ impl Supervisor {
         self.runners.values().map(|runner| runner.report(&self.name)).collect()
     }
 
-    /// Returns all resources. `None` if the cluster does not respond, and its last response is still valid.
+    /// Returns all resources. `None` if the cluster does not respond; once its last response has expired, all runners stop.
     pub async fn heartbeat(&mut self, reports: Vec<WorkerReport>) -> Option<Vec<Assignment>> {
         let response = match timeout(ASSIGNMENT_LIFETIME, self.client.worker_heartbeat(&self.name, reports)).await {
             Ok(response) => response.map_err(Stall::from),
@@ -49,7 +49,11 @@ impl Supervisor {
         log_change(&mut self.cluster_problem, response.as_ref().err().cloned(), "waiting for the cluster");
         metrics::gauge!("braid_worker_buffered_bytes").set(self.buffers.used() as f64);
         let Ok(assignments) = response else {
-            return (self.heard.elapsed() >= ASSIGNMENT_LIFETIME).then(Vec::new);
+            if self.heard.elapsed() >= ASSIGNMENT_LIFETIME {
+                self.stop_runners();
+                self.runners.retain(|_, runner| !runner.is_finished());
+            }
+            return None;
         };
         self.heard = Instant::now();
         Some(assignments)

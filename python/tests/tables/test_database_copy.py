@@ -188,6 +188,31 @@ def test_a_table_whose_key_has_a_nondeterministic_collation_is_not_taken_over(cl
     expect_equal(shop, warehouse, "logins")
 
 
+def test_a_worker_without_its_cluster_does_not_take_the_source_for_deleted(
+    cluster, cli, stream, shop, warehouse, workers, capfd
+):
+    # So that its log is captured.
+    workers.stop()
+    workers.add()
+    shop(SHOP)
+    copy_database(cli, shop, stream, warehouse)
+    expect_equal(shop, warehouse, "users")
+    capfd.readouterr()
+    logged = []
+
+    def has_stopped():
+        logged.append(capfd.readouterr().err)
+        return "name=shop-copy}: stopped" in "".join(logged)
+
+    for node in list(cluster.processes):
+        cluster.kill(node)
+    wait_for("the copy has stopped", has_stopped)
+    assert "does not exist" not in "".join(logged)
+    cluster.start_all()
+    shop("INSERT INTO users VALUES (3, 'Cy')")
+    expect_equal(shop, warehouse, "users")
+
+
 def test_a_table_stops_when_its_key_gets_a_nondeterministic_collation(cli, stream, shop, warehouse):
     logins = '"Log ins"'
     shop(f"{SHOP} CREATE TABLE {logins} (name text PRIMARY KEY); INSERT INTO {logins} VALUES ('Ann')")
