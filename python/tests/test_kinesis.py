@@ -55,8 +55,12 @@ def test_a_retried_call_is_stored_twice_only_without_the_hook(stream, proxy, put
         with proxy.losing("responses"):
             putting = pool.submit(put, kinesis, stream, numbers)
             wait_for("the records are stored", lambda: len(stored(stream)) == len(numbers))
-        assert putting.result(BOUND_S)["ResponseMetadata"]["RetryAttempts"] > 0
-    assert sorted(stored(stream)) == sorted(numbers * (1 if is_hooked else 2))
+        response = putting.result(BOUND_S)
+    assert response["ResponseMetadata"]["RetryAttempts"] > 0
+    # A shard whose leader has just changed may throttle its part of the retry.
+    results = response.get("Records", [response])
+    taken_again = [number for number, result in zip(numbers, results) if "ErrorCode" not in result]
+    assert sorted(stored(stream)) == sorted(numbers if is_hooked else numbers + taken_again)
 
 
 def test_throttled_calls_of_several_threads_are_repeated(cluster, new_stream):
