@@ -16,6 +16,8 @@ pub struct FakeGroup {
     /// The offset of the last processed record.
     pub committed: Option<usize>,
     pub is_finished: bool,
+    /// Progress is not stored, as if the member had made it while its heartbeat was under way.
+    pub misses_progress: bool,
     /// The first `start_offset` that a holder has reported.
     pub start_offset: Option<u64>,
     /// As in the last heartbeat.
@@ -41,7 +43,7 @@ impl FakeGroup {
         }
         self.since_poll_ms = request.since_poll_ms;
         for progress in &request.progress {
-            if self.is_held && progress.epoch == self.epoch {
+            if self.is_held && progress.epoch == self.epoch && !self.misses_progress {
                 self.store(progress);
             }
         }

@@ -482,6 +482,7 @@ async fn a_member_that_was_cut_off_goes_on_where_it_was() {
     while !member.shards().is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await; // until its session is over
     }
+    cluster.state().group.misses_progress = true;
     cluster.state().frozen = None;
     assert_eq!(offset(soon(member.next()).await.unwrap()), 3, "the last one was not processed yet");
 }
