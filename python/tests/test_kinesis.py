@@ -60,6 +60,7 @@ def test_a_retried_call_is_stored_twice_only_without_the_hook(stream, proxy, put
     # A shard whose leader has just changed may throttle its part of the retry.
     results = response.get("Records", [response])
     taken_again = [number for number, result in zip(numbers, results) if "ErrorCode" not in result]
+    assert taken_again
     assert sorted(stored(stream)) == sorted(numbers if is_hooked else numbers + taken_again)
 
 
