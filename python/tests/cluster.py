@@ -132,11 +132,11 @@ class Cluster:
 class Proxy:
     """Forwards TCP connections to one node."""
 
-    def __init__(self, port):
+    def __init__(self, port, host="127.0.0.1"):
         self._port, self._sockets, self._lost = port, [], ()
         self.request_bytes = 0
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._listener = socket.create_server((host, 0))
+        self.endpoint = f"{host}:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
 
     @contextlib.contextmanager

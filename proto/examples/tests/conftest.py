@@ -10,7 +10,7 @@ _names = (f"stream-{number}" for number in itertools.count())
 
 for name in [name for name in os.environ if name.startswith("BRAID_")]:
     del os.environ[name]
-os.environ.update(no_grpc_proxy="127.0.0.1")
+os.environ.update(no_grpc_proxy="127.0.0.1,127.0.0.2")
 
 
 @pytest.fixture(scope="session", params=[build_typescript, build_go], ids=["typescript", "go"])

@@ -133,6 +133,15 @@ def test_a_key_must_be_right_and_needs_tls(examples, secured, new_stream):
     assert "BRAID_KEY needs BRAID_CA" in examples.consumer(address, stream, BRAID_KEY=key).failure()
 
 
+def test_the_certificate_must_name_the_address(examples, secured, new_stream):
+    stream = new_stream(secured)
+    with contextlib.closing(Proxy(secured.ports[0], host="127.0.0.2")) as proxy:
+        producer = examples.producer(proxy.endpoint, stream, **access(secured))
+        # In the words of Node.js and of Go.
+        refusals = ["127.0.0.2 is not in the cert's list", "not 127.0.0.2"]
+        producer.wait_for("the certificate is refused", lambda: any(words in producer.errors() for words in refusals))
+
+
 def test_a_record_above_4_mib_stops_the_consumer(examples, node, new_stream):
     stream = new_stream(node, limits=braid.Limits(write_bytes_per_s=256 << 20, max_record_bytes=5 << 20))
     examples.producer(node.endpoints[0], stream).finish([("large", "x" * (4 << 20))])

@@ -1,7 +1,9 @@
 // Connects to a node, and retries calls.
 
 import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
+import { checkServerIdentity } from "node:tls";
 import * as grpc from "@grpc/grpc-js";
 import { BraidClient, ErrorDetail } from "./braid/v1/braid.ts";
 import { Status } from "./google/rpc/status.ts";
@@ -16,15 +18,22 @@ export function connect(address: string): BraidClient {
   if (process.env.USE_GZIP === "1") {
     options["grpc.default_compression_algorithm"] = grpc.compressionAlgorithms.gzip;
   }
-  return new BraidClient(address, credentials(process.env.BRAID_CA, process.env.BRAID_KEY), options);
+  const verify: grpc.VerifyOptions = {};
+  const host = address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
+  if (process.env.BRAID_CA && isIP(host)) {
+    // grpc-js would send the address as TLS's server name, which Node.js refuses. The certificate must still name it.
+    options["grpc.ssl_target_name_override"] = "unnamed.invalid";
+    verify.checkServerIdentity = (_, certificate) => checkServerIdentity(host, certificate);
+  }
+  return new BraidClient(address, credentials(verify, process.env.BRAID_CA, process.env.BRAID_KEY), options);
 }
 
-function credentials(caFile?: string, key?: string): grpc.ChannelCredentials {
+function credentials(verify: grpc.VerifyOptions, caFile?: string, key?: string): grpc.ChannelCredentials {
   if (!caFile) {
     if (key) throw new Error("BRAID_KEY needs BRAID_CA: without TLS, the secret would travel in clear text");
     return grpc.credentials.createInsecure();
   }
-  const tls = grpc.credentials.createSsl(readFileSync(caFile));
+  const tls = grpc.credentials.createSsl(readFileSync(caFile), null, null, verify);
   if (!key) return tls;
   const metadata = new grpc.Metadata();
   metadata.set("authorization", `Basic ${Buffer.from(key).toString("base64")}`);
