@@ -210,6 +210,9 @@ impl Run {
     pub(super) async fn tier_garbled_records(&self, rng: &mut Rng) -> Checked {
         let alive = self.director.alive();
         let Some(before) = self.read_all().await else { return Ok(()) };
+        // The scrub would rightly stop the garbled replica, which then could not lead an eviction.
+        self.world.configure(|config| config.scrub_hours = 0);
+        self.cycle_power().await?;
         // The first node leads the first group.
         let victim = alive[rng.below(2) as usize];
         for group in inspect::data_groups(&self.world, &alive) {
