@@ -39,6 +39,10 @@ const STREAM: &str = "orders";
 /// Once the faults are over, each step must finish within this time.
 const LIVENESS: Duration = Duration::from_secs(90);
 
+/// Once the faults are over, a worker learns within this time that it has lost its lease. Until then, two workers may make each
+/// other's appends fail so often that neither gets to the promotion.
+const DEPOSED_WITHIN: Duration = Duration::from_secs(20);
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MirrorPlan {
     pub shards: u32,
@@ -219,10 +223,22 @@ impl Sites {
         }
     }
 
-    /// They copy `from` the site with this role to the other one, and crash now and then until the faults end.
+    /// They copy `from` the site with this role to the other one, and crash now and then until the faults end. Only the first stays.
     fn start_workers(self: &Arc<Self>, from: Role, promoted_term: Option<u64>, until: Instant) -> Workers {
         let _there = self.workers_seams.enter();
-        let work = |worker| task::spawn(self.clone().work(from, promoted_term, until, worker));
+        let deposed_at = until.max(Instant::now()) + DEPOSED_WITHIN;
+        let work = |worker| {
+            let working = Box::pin(self.clone().work(from, promoted_term, until, worker));
+            task::spawn(async move {
+                if worker == 0 {
+                    return working.await;
+                }
+                match time::timeout_at(deposed_at, working).await {
+                    Ok(copied) => copied,
+                    Err(_) => std::future::pending().await,
+                }
+            })
+        };
         Workers((0..self.plan.workers).map(work).collect())
     }
 
