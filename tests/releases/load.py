@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -68,12 +69,14 @@ class Load:
     def _write(self, api: str, node: int, put: Callable[[str, bytes], object]) -> None:
         for key, record in self._records(f"{api}-{node}"):
             with self.turns[api, node]:
+                began = datetime.now(UTC)
                 try:
                     put(key, record.encode())
                     self.acknowledged.append((api, record))
                 except (BotoCoreError, ClientError, grpc.RpcError) as error:
                     self.failures.append(record)
-                    print(f"FAILED: a put by {api} through node {node}:", *str(error).split())
+                    when = f"from {began.time()} to {datetime.now(UTC).time()} UTC"
+                    print(f"FAILED: a put by {api} through node {node}, {when}:", *str(error).split())
 
     def _pipe(self, name: str, program: Path) -> None:
         command = [str(program), "put", STREAM, "--key-field", "key", "-o", "json"]
