@@ -105,9 +105,11 @@ impl GiveWay {
     }
 }
 
-/// Hands over every leadership of this node, before the node stops.
+/// Hands over every leadership of this node, before the node stops. The balancers of the others would bring them back meanwhile.
 pub async fn hand_over(groups: &Groups) {
-    let led: Vec<Arc<GroupReplica>> = groups.all().into_iter().filter(|g| g.is_leader()).collect();
+    let all = groups.all();
+    join_all(all.iter().map(|replica| replica.refuse_offers())).await;
+    let led: Vec<Arc<GroupReplica>> = all.into_iter().filter(|g| g.is_leader()).collect();
     let moves = led.iter().map(|replica| async {
         let became = replica.hand_over(|_| true, MOVE).await;
         if became == Transfer::Done {

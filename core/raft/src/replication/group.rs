@@ -29,7 +29,7 @@ use tokio::sync::{Mutex, mpsc};
 use super::RaftHandle;
 use super::awaited::Awaited;
 use super::failover::LeaseGrants;
-use super::leadership;
+use super::leadership::{self, Offers};
 use super::lease::Answered;
 use super::machine::TrimTarget;
 use super::open::{GroupOptions, OpenError};
@@ -154,6 +154,7 @@ pub struct GroupReplica {
     pub(super) lacks_bucket: Arc<AtomicBool>,
     /// When it handed over because its disk was too slow.
     pub(super) gave_way: std::sync::Mutex<Option<Instant>>,
+    pub(super) offers: std::sync::Mutex<Offers>,
     /// Ends when the state machine and its checkpoints have ended.
     idle: Mutex<mpsc::Receiver<Infallible>>,
 }
@@ -241,6 +242,7 @@ impl GroupReplica {
             disk_full,
             lacks_bucket: options.lacks_bucket.clone(),
             gave_way: std::sync::Mutex::default(),
+            offers: std::sync::Mutex::default(),
             idle,
         })
     }

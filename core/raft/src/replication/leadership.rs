@@ -35,12 +35,23 @@ const SLOW_FOR: Duration = Duration::from_secs(300);
 /// How long a peer may take to say whether it may lead.
 const MAY_LEAD: Duration = Duration::from_secs(1);
 
+/// How long a replica that has accepted an offer expects the leadership before it stops, and how often it looks.
+const EXPECTED_FOR: Duration = Duration::from_secs(1);
+const EXPECTED_STEP: Duration = Duration::from_millis(10);
+
 /// How long another replica may take to take over from a damaged one.
 const DAMAGED_MOVE: Duration = Duration::from_secs(2);
 
 /// How long a leader with a slow disk waits for its proposals before it hands over, and how often it looks.
 const DRAIN: Duration = Duration::from_millis(250);
 const DRAIN_STEP: Duration = Duration::from_millis(2);
+
+/// How a replica responds to offers of the leadership.
+#[derive(Default)]
+pub(super) struct Offers {
+    accepted_at: Option<Instant>,
+    is_stopping: bool,
+}
 
 /// What a leader asks another replica before it offers its leadership.
 #[derive(Clone, Copy)]
@@ -237,8 +248,27 @@ impl GroupReplica {
             Inquiry::Balance | Inquiry::TakeOver if self.lacks_bucket() => Err("it can't use the object store".into()),
             Inquiry::Balance | Inquiry::TakeOver | Inquiry::TakeOverWithoutBucket => {
                 self.may_lead()?;
+                let mut offers = self.offers.lock().expect("no panic while locked");
+                if offers.is_stopping {
+                    return Err("it is stopping".into());
+                }
+                offers.accepted_at = Some(Instant::now());
                 Ok(Bytes::new())
             }
+        }
+    }
+
+    /// Refuses all further offers, and waits for a leadership that is on its way here.
+    ///
+    /// A leader whose successor stops takes no writes until it gives up on the transfer, and an election has followed.
+    pub async fn refuse_offers(&self) {
+        let accepted_at = {
+            let mut offers = self.offers.lock().expect("no panic while locked");
+            offers.is_stopping = true;
+            offers.accepted_at
+        };
+        while !self.is_leader() && accepted_at.is_some_and(|at| at.elapsed() < EXPECTED_FOR) {
+            time::sleep(EXPECTED_STEP).await;
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, ShardIteratorType as Kind};
 use braid_stream::ids::GroupId;
+use futures_util::FutureExt;
 use tonic::Code;
 
 use crate::support::calls::{client, create, create_uncompressed, detail, get, iterator, put, shards, texts};
@@ -65,6 +66,22 @@ async fn a_leadership_moves_where_it_is_told() {
     assert_eq!(detail(&status).reason(), ErrorReason::GroupNotFound);
     let status = client.transfer_leader(v1::TransferLeaderRequest { group: 1, to_node: 99 }).await.unwrap_err();
     assert_eq!(detail(&status).reason(), ErrorReason::NodeNotFound);
+    cluster.stop_all().await;
+}
+
+/// Otherwise the balancer brings back what the node has just handed over, and the group loses its leader after all.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_node_takes_no_leadership() {
+    let mut cluster = TestCluster::start().await;
+    let mut client = client(&cluster, 1).await;
+    let leads = |node, group| cluster.node(node).groups().get(GroupId(group)).filter(|group| group.is_leader());
+    eventually("nodes 1 and 2 to lead their groups", || leads(0, 1).and(leads(1, 2)).map(drop)).await;
+    let mut stopping = Box::pin(cluster.stop(0));
+    assert!(stopping.as_mut().now_or_never().is_none());
+
+    let status = client.transfer_leader(v1::TransferLeaderRequest { group: 2, to_node: 1 }).await.unwrap_err();
+    assert!(status.message().contains("it is stopping"), "{status:?}");
+    stopping.await;
     cluster.stop_all().await;
 }
 

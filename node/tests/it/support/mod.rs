@@ -148,8 +148,9 @@ impl TestCluster {
         self.configs[i].data_dir.clone()
     }
 
-    pub async fn stop(&mut self, i: usize) {
-        self.nodes[i].take().unwrap().shutdown().await;
+    /// The node serves on until the result is polled.
+    pub fn stop(&mut self, i: usize) -> impl Future<Output = ()> + use<> {
+        self.nodes[i].take().unwrap().shutdown()
     }
 
     /// Starts node `i` again, with its old addresses and data.
