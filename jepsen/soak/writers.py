@@ -6,6 +6,7 @@ import itertools
 import json
 import subprocess
 import time
+from pathlib import Path
 from typing import Any
 
 import boto3
@@ -212,6 +213,7 @@ class AgentWriter(Writer):
         self._log = directory / "app.log"
         self._log.touch()
         self._lines = 0
+        self._removed: list[Path] = []
         self._config = directory / "agent.json"
         flow = {
             "filePattern": str(self._log),
@@ -238,9 +240,17 @@ class AgentWriter(Writer):
         for file in self._log.parent.glob(f"{self._log.name}.*"):
             if self.stream.owner.attempt("agent", "status", "--config", self._config, file).returncode == 0:
                 file.unlink()
+                self._removed.append(file)
 
     def close(self) -> None:
-        self.stream.owner.run("agent", "status", "--config", self._config, "--wait=1m")
+        wait_for("`braid agent status` finds every file sent", self._is_all_sent, every_s=2)
+
+    def _is_all_sent(self) -> bool:
+        owner = self.stream.owner
+        # A file that is deleted while the agent is down becomes a gap: a writer might have added to it. This one has not.
+        if self._removed:
+            owner.attempt("agent", "acknowledge", "--config", self._config, *self._removed)
+        return owner.attempt("agent", "status", "--config", self._config).returncode == 0
 
 
 class PostgresWriter(Writer):
